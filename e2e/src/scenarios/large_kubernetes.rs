@@ -4,6 +4,7 @@
 
 use std::ops::Range;
 use std::path::Path;
+use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
 use futures::{StreamExt, TryStreamExt, stream};
@@ -21,7 +22,9 @@ const VOLUMES_PER_NODE: u32 = 5;
 /// With these, the objects are as large as those of a cloud.
 const NODE_PADDING_BYTES: usize = 11_000;
 const VOLUME_PADDING_BYTES: usize = 1000;
-const RECONCILIATIONS: u32 = 10;
+const RECONCILIATIONS: u32 = 7;
+/// The operator reads and replaces its Lease every two seconds.
+const LEASE_REQUESTS_PER_SECOND: f64 = 1.0;
 
 pub async fn run(stage: &Stage, figures: &Figures) -> Result<()> {
     let cluster = Cluster { stage, namespace: NAMESPACE, name: "first" };
@@ -49,7 +52,7 @@ pub async fn run(stage: &Stage, figures: &Figures) -> Result<()> {
         ));
     }
 
-    // The renewals of its lease count too, and are more frequent per reconciliation when those take longer.
+    // A sample may include one renewal of the Lease more than was subtracted.
     ensure!(requests[1] <= requests[0] + 2.0, "the requests grow with the size of Kubernetes");
     let now = stage.operator_pods().await?;
     ensure!(
@@ -94,7 +97,7 @@ fn foreign_volume(node: u32, number: u32) -> Value {
     volume
 }
 
-/// Only the operator uses a ServiceAccount.
+/// The median, since other clusters are reconciled too while they are deleted. Only the operator uses a ServiceAccount.
 async fn requests_per_reconciliation(cluster: Cluster<'_>) -> Result<f64> {
     let requests = || async {
         let text = cluster.stage.kubectl(&["get", "--raw", "/metrics"]).await?;
@@ -104,10 +107,21 @@ async fn requests_per_reconciliation(cluster: Cluster<'_>) -> Result<f64> {
                 .sum("apiserver_flowcontrol_dispatched_requests_total", &of_accounts),
         )
     };
-    let first = cluster.wait_reconciliations(1).await?;
-    let before = requests().await?;
-    let last = cluster.wait_reconciliations(RECONCILIATIONS).await?;
-    Ok((requests().await? - before) / (last - first))
+
+    let mut samples = Vec::new();
+    for _ in 0..=RECONCILIATIONS {
+        let reconciliations = cluster.wait_reconciliations(1).await?;
+        samples.push((reconciliations, requests().await?, Instant::now()));
+    }
+
+    let between = |pair: &[(f64, f64, Instant)]| {
+        let ((first, before, start), (last, after, end)) = (pair[0], pair[1]);
+        let for_lease = (end - start).as_secs_f64() * LEASE_REQUESTS_PER_SECOND;
+        (after - before - for_lease) / (last - first)
+    };
+    let mut costs: Vec<f64> = samples.windows(2).map(between).collect();
+    costs.sort_by(f64::total_cmp);
+    Ok(costs[costs.len() / 2])
 }
 
 fn peak_mebibytes(stage: &Stage, operator: &Value) -> Result<u64> {
