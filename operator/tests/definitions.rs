@@ -88,9 +88,11 @@ fn an_object_that_no_operator_has_seen_is_not_current() {
 /// list their shapes.
 #[test]
 fn every_schema_has_a_type() {
-    const UNTYPED: [&str; 6] = [
+    const UNTYPED: [&str; 8] = [
         "spec.config.additionalProperties",
         "spec.listeners.items.tls",
+        "spec.pools.items.podTemplate.initContainers.items.resources.limits",
+        "spec.pools.items.podTemplate.initContainers.items.resources.requests",
         "spec.pools.items.podTemplate.sidecars.items.resources.limits",
         "spec.pools.items.podTemplate.sidecars.items.resources.requests",
         "spec.pools.items.resources.limits",
