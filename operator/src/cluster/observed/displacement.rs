@@ -64,7 +64,12 @@ pub fn taken_node(pod: &NextPod<'_>) -> Option<String> {
         return None;
     }
 
+    // The broker may have run there between two reconciliations, so that its disk is not recorded yet.
     let name = nodes::of_volumes(names, facts, pool, broker)?;
+    if facts.member(broker).is_some_and(|member| member.node.as_ref().is_none_or(|node| *node == name)) {
+        return None;
+    }
+
     let is_refused =
         |node: &Node| nodes::is_ready(node) && !pod.is_accepted_by(node) && successor::is_provisioned(pod);
     (facts.nodes.get(&name).is_some_and(is_refused) || !displaced_by(pod).is_empty()).then_some(name)

@@ -130,6 +130,15 @@ fn a_wal_claim_that_is_newer_than_an_unused_data_claim_is_unused_too() {
 }
 
 #[test]
+fn volumes_are_not_unused_because_the_operator_has_not_seen_their_broker_run() {
+    let setup = Setup { replicas: 4, has_wal: true, is_spread: true, ..CLOUD };
+    let started = [DeleteNode(0), RequestRestart { id: 2, force: true }, AddNode { zone: 0 }, Run(11)];
+    for last in [DeletePod(0), DeleteClaimsAndPod(0, &[Kind::Wal])] {
+        run(setup, Bug::default(), &[&started[..], &[SelectLabel(true), last]].concat()).unwrap();
+    }
+}
+
+#[test]
 fn a_leaving_voter_gets_its_node_back_if_the_quorum_needs_it() {
     let setup = Setup { replicas: 5, has_wal: true, is_spread: true, ..CLOUD };
     run(setup, Bug::default(), &[Drain(0), Run(11), DeleteNode(3), Scale(3)]).unwrap();

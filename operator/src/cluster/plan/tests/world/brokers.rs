@@ -79,10 +79,11 @@ impl Brokers {
     }
 
     /// Registers a broker with a new disk. The first three vote.
-    pub fn join(&mut self, id: usize, disk: u32, zone: usize) {
+    pub fn join(&mut self, id: usize, disk: u32, zone: usize, node: String) {
         self.stop(id);
         let new = ClusterBroker { id: id as i32, voter: self.members.len() < 3, ..ClusterBroker::default() };
-        self.members.entry(id).or_insert(new).rack = Some(zone.to_string());
+        let member = self.members.entry(id).or_insert(new);
+        (member.rack, member.node) = (Some(zone.to_string()), Some(node));
         self.disks.insert(id, disk);
         self.forget_records(id);
     }

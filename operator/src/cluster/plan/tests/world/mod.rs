@@ -269,7 +269,8 @@ impl World {
     /// Fails with the phase in which the pod stays.
     fn format_disk(&mut self, id: usize) -> Result<(), Phase> {
         let pod = &self.kubernetes.pods[&id];
-        let zone = self.kubernetes.nodes[&pod.node.unwrap()].zone;
+        let node = pod.node.unwrap();
+        let zone = self.kubernetes.nodes[&node].zone;
         match pod.annotations.get(BOOTSTRAP).map(String::as_str) {
             Some("forbidden") => {
                 return Err(Phase::Failing(format!("{}it has had a disk", empty_volumes::report(MOUNTS))));
@@ -290,7 +291,7 @@ impl World {
             self.kubernetes.volumes[volume].disk = Some(disk);
         }
         let racks = self.racks();
-        self.brokers.join(id, disk, zone);
+        self.brokers.join(id, disk, zone, objects::node_name(node));
         self.note_move(racks);
         Ok(())
     }
