@@ -18,6 +18,8 @@ const GROUP_US_MIN: u64 = 10_000;
 const GROUPS_WAITING: u64 = 2;
 /// A policy that waits gathers one portion while the last one is written, and the rate may be out of date.
 const HELD_BACK_FACTOR: u64 = 3;
+/// The longest flush that early acknowledgements hide at the device's full rate. Followers wait behind that much.
+const EARLY_SLACK: Duration = Duration::from_millis(250);
 /// See [`Sizes::margin_bytes`]. Clients send batches of up to a megabyte.
 pub const MARGIN_BYTES_MIN: u64 = 2 << 20;
 /// The sizes change only by more than this factor, so that measuring costs the queues nothing.
@@ -45,10 +47,11 @@ impl Sizes {
         self.group_bytes * (self.max_in_flight as u64 + GROUPS_WAITING)
     }
 
-    /// The bytes of a profile that do not count as due. If producers do not wait for the flush, a long queue is what hides a slow
+    /// The bytes of a profile that do not count as due. If producers do not wait for the flush, a longer queue is what hides a slow
     /// one from them.
     pub fn slack_bytes(&self, profile: &WalProfile) -> u64 {
-        if profile.ack == AckMode::Durable { self.held_back_bytes(profile) } else { u64::MAX }
+        let early = if profile.ack == AckMode::Durable { Duration::ZERO } else { EARLY_SLACK };
+        self.held_back_bytes(profile) + (self.bytes_per_second * early.as_secs_f64()) as u64
     }
 
     /// The room for the records that a profile's policy still holds back.
@@ -189,6 +192,18 @@ mod tests {
         let patient = WalProfile { max_delay_us: 1_000_000, ..built_in()["ultra"].0.clone() };
         assert_eq!((sizes.due_bytes(), sizes.slack_bytes(&built_in()["high"].0)), (6_000_000, 0));
         assert_eq!(sizes.slack_bytes(&patient), 300_000_000);
+    }
+
+    #[test]
+    fn the_slack_of_early_acknowledgements_is_a_time() {
+        for ack in [AckMode::Buffered, AckMode::Quorum, AckMode::Replicated] {
+            let early = WalProfile { ack, ..built_in()["high"].0.clone() };
+            let slack_bytes = |bytes_per_second| {
+                Sizes { group_bytes: 1, is_limited: false, max_in_flight: 1, bytes_per_second }
+                    .slack_bytes(&early)
+            };
+            assert_eq!([4e6, 2e9].map(slack_bytes), [1_000_000, 500_000_000]);
+        }
     }
 
     #[test]

@@ -33,9 +33,13 @@ impl ProfileEntry {
         *lock(&self.policy)
     }
 
+    pub fn slack_bytes(&self) -> u64 {
+        self.slack_bytes.load(Ordering::Relaxed)
+    }
+
     /// The bytes in its queue beyond its slack. `None` while it has slack left.
     fn due_bytes(&self) -> Option<u64> {
-        self.queue.held().1.checked_sub(self.slack_bytes.load(Ordering::Relaxed))
+        self.queue.held().1.checked_sub(self.slack_bytes())
     }
 
     /// Whether the queue has enough to keep the device busy. If it is full before that, the profile's own fields are the limit.

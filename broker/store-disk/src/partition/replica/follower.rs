@@ -133,9 +133,10 @@ impl Following<'_> {
     /// How many bytes a follower takes beyond its window before it has flushed them, so that its disk delays no early
     /// acknowledgement.
     pub fn unflushed_bytes_max(self) -> usize {
-        let profile = &self.partition.settings().topic.wal_profile;
-        let bytes = usize::try_from(profile.max_queue_bytes).unwrap_or(usize::MAX);
-        if profile.ack.is_early() { bytes.min(Window::BYTES_MAX) } else { 0 }
+        let settings = self.partition.settings();
+        let profile = &settings.topic.wal_profile;
+        let bytes = settings.profile.slack_bytes().min(profile.max_queue_bytes).min(Window::BYTES_MAX as u64);
+        if profile.ack.is_early() { bytes as usize } else { 0 }
     }
 
     /// For a replica that is behind: its leader, and whether the partition has too few replicas in sync.

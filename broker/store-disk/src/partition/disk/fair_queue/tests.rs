@@ -103,16 +103,18 @@ fn a_quiet_topic_passes_a_busy_one_that_waits_at_the_brake() {
 }
 
 #[test]
-fn profiles_share_the_device_unless_they_acknowledge_before_the_flush() {
+fn profiles_share_the_device_beyond_the_slack_of_early_acknowledgements() {
     let rig = Rig::new();
-    let size = Size { records: 1, bytes: MIB };
-    let is_admitted = |profile: &ProfileEntry| rig.disk.admitting().try_reserve(profile, size);
+    let is_admitted =
+        |profile: &ProfileEntry, bytes| rig.disk.admitting().try_reserve(profile, Size { records: 1, bytes });
     let definition = WalProfile { ack: AckMode::Buffered, ..built_in()["high"].0.clone() };
     let buffered = rig.disk.profiles.define("buffered", &definition).0;
 
-    let _long_queue = [(); 10].map(|()| is_admitted(&buffered).unwrap());
-    let _held = is_admitted(&rig.profile("high")).unwrap();
-    assert!(is_admitted(&rig.profile("low")).is_none() && is_admitted(&buffered).is_some());
+    let _held = is_admitted(&rig.profile("high"), MIB).unwrap();
+    assert!(is_admitted(&rig.profile("low"), 1).is_none());
+    // The device writes 512 kB in the time of the slack.
+    let _slack = [(); 2].map(|()| is_admitted(&buffered, 256_000).unwrap());
+    assert!(is_admitted(&buffered, 1).is_none());
 }
 
 #[test]
