@@ -85,7 +85,7 @@ impl Watchdog {
     fn oldest_write(&mut self) -> (Duration, &'static str) {
         let data = (self.logs.disk.wal.write_age(), "write-ahead log");
         let metadata = (self.metadata_wal.write_age(), "metadata log");
-        let segments = (self.logs.disk.bypass_threads.write_age(), "segments");
+        let segments = (self.logs.disk.bypass_threads.progress.age(), "segments");
         let probes = self.probes.iter_mut().map(|probe| (probe.write_age(), probe.name));
         probes.fold(data.max(metadata).max(segments), std::cmp::max)
     }

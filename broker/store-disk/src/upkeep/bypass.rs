@@ -16,7 +16,6 @@ use crate::partition::Partition;
 use crate::partition::bypass::LargeRun;
 use crate::wal::Entry;
 use crate::wal::files::is_disk_full;
-use crate::wal::progress::Progress;
 
 /// A run waits for earlier records of at most this many times its size, or for [`EARLIER_BYTES_MIN`]. If there are more, it goes
 /// through the log, and the next run finds fewer. So a partition changes over without falling silent.
@@ -24,12 +23,12 @@ const EARLIER_FACTOR: usize = 2;
 const EARLIER_BYTES_MIN: usize = 1 << 20;
 
 /// Writes a partition's next run. Returns whether more entries wait.
-pub(crate) fn write_run(partition: &Arc<Partition>, progress: &Progress) -> bool {
+pub(crate) fn write_run(partition: &Arc<Partition>) -> bool {
     let bypass = partition.bypass();
     let Some(run) = bypass.take_run() else { return bypass.end_turn() };
 
     let is_possible = !bypass.is_paused() && bypass.wait_for_records_before(run.entry.first);
-    match is_possible.then(|| write_measured(partition, &run, progress)).flatten() {
+    match is_possible.then(|| write_measured(partition, &run)).flatten() {
         Some(item) => bypass.log_item(run.entry, &item),
         None => bypass.log_records(run.entry),
     }
@@ -37,15 +36,15 @@ pub(crate) fn write_run(partition: &Arc<Partition>, progress: &Progress) -> bool
 }
 
 /// Writes a run, and tells the log and the watchdog how long that takes.
-fn write_measured(partition: &Arc<Partition>, run: &LargeRun, progress: &Progress) -> Option<BypassItem> {
+fn write_measured(partition: &Arc<Partition>, run: &LargeRun) -> Option<BypassItem> {
     let disk = &partition.disk;
     let bytes = run.entry.body.len() as u64;
     partition.bypass().send_to_followers(&run.entry);
 
     let began = Instant::now();
-    progress.busy_since(Some(began));
+    let unfinished = disk.bypass_threads.progress.begin();
     let item = write_or_abandon(partition, &run.entry);
-    progress.busy_since(None);
+    drop(unfinished);
 
     let large_writes = disk.wal.large_writes();
     if run.joined > 1 || disk.bypass_threads.is_contended() || partition.bypass().has_waiting() {

@@ -5,18 +5,17 @@ use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex, OnceLock, PoisonError};
 use std::thread::{Builder, JoinHandle};
-use std::time::Duration;
 
 use chronik_base_threads::lock;
 
 use crate::partition::Partition;
-use crate::wal::progress::Progress;
+use crate::wal::progress::SharedProgress;
 
 /// The file system can make the files of all of them durable at once. They are started when they are needed.
 const THREADS_MAX: usize = 16;
 
-/// Writes a partition's next run, and shows in `Progress` since when. Returns whether more entries wait.
-pub(crate) type WriteRun = fn(&Arc<Partition>, &Progress) -> bool;
+/// Writes a partition's next run. Returns whether more entries wait.
+pub(crate) type WriteRun = fn(&Arc<Partition>) -> bool;
 
 #[derive(Default)]
 struct State {
@@ -32,13 +31,13 @@ struct Shared {
     changed: Condvar,
     /// Changes only under the lock.
     is_stopped: AtomicBool,
-    progress: [Progress; THREADS_MAX],
 }
 
 #[derive(Default)]
 pub struct BypassThreads {
     shared: Arc<Shared>,
     write_run: OnceLock<WriteRun>,
+    pub progress: SharedProgress,
 }
 
 impl BypassThreads {
@@ -55,8 +54,7 @@ impl BypassThreads {
         let count = state.threads.len();
         if state.busy + state.waiting.len() >= count && count < THREADS_MAX {
             let shared = self.shared.clone();
-            let thread =
-                Builder::new().name("wal-bypass".to_string()).spawn(move || shared.run(count, write_run));
+            let thread = Builder::new().name("wal-bypass".to_string()).spawn(move || shared.run(write_run));
             // If the process gets no more threads, the others have to do.
             state.threads.extend(thread.ok());
         }
@@ -74,11 +72,6 @@ impl BypassThreads {
     pub(crate) fn is_contended(&self) -> bool {
         let state = lock(&self.shared.state);
         state.busy + state.waiting.len() > 1
-    }
-
-    /// The age of the oldest unfinished write.
-    pub fn write_age(&self) -> Duration {
-        self.shared.progress.iter().map(Progress::age).max().unwrap_or_default()
     }
 
     pub(crate) fn is_stopped(&self) -> bool {
@@ -108,9 +101,9 @@ impl Drop for BypassThreads {
 }
 
 impl Shared {
-    fn run(&self, index: usize, write_run: WriteRun) {
+    fn run(&self, write_run: WriteRun) {
         while let Some(partition) = self.next_partition() {
-            let has_more = write_run(&partition, &self.progress[index]);
+            let has_more = write_run(&partition);
             // It is dropped outside of the lock, which dropping the disk takes.
             let again = has_more.then_some(partition);
 
