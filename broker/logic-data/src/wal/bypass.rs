@@ -2,6 +2,7 @@
 //! them. That halves the bytes on the disk, and costs a second flush. ADR 0020 has the reasons.
 
 use super::profile::PolicyKind;
+use super::quiet::{Allowance, RecentBytes};
 
 /// The load is the share of about this much time in which the device had large writes.
 const LOAD_PERIOD_US: f64 = 500_000.0;
@@ -56,6 +57,19 @@ pub fn bypasses(bytes: u64, waiting: Waiting, conditions: Conditions) -> bool {
     bytes >= conditions.bytes_min && bandwidth_matters_more
 }
 
+/// Keeps the large runs of quiet topics in the log, where they overtake others and need only one flush. All these topics share one
+/// allowance for that, so writing their runs twice costs the disk little, however many there are.
+#[derive(Debug, Default)]
+pub struct QuietRuns(RecentBytes);
+
+impl QuietRuns {
+    /// Counts a quiet run that [`bypasses`] would let bypass the log. Returns whether it goes through the log instead.
+    pub fn stays_in_log(&self, bytes: u64, waiting: Waiting, mode: BypassMode, allowance: Allowance) -> bool {
+        (mode, waiting) == (BypassMode::Auto, Waiting::Producers(PolicyKind::Adaptive))
+            && self.0.add(bytes, allowance)
+    }
+}
+
 /// Measures how well large writes use the device, whichever way they take. Times are in microseconds.
 ///
 /// Only writes count that others have waited for. A lone producer keeps any device busy, and a second flush would only slow it down.
@@ -106,6 +120,17 @@ mod tests {
         assert_eq!(bypassing(BypassMode::Always, false, 1000).len(), 5);
         assert!(bypassing(BypassMode::Always, true, 999).is_empty());
         assert!(bypassing(BypassMode::Never, true, 1000).is_empty());
+    }
+
+    #[test]
+    fn quiet_runs_stay_in_the_log_only_while_they_are_few() {
+        let (runs, adaptive) = (QuietRuns::default(), Waiting::Producers(PolicyKind::Adaptive));
+        let stays = |mode, allowance| runs.stays_in_log(140_000, adaptive, mode, Allowance(allowance));
+        assert!(!stays(BypassMode::Always, 0));
+        assert_eq!(
+            [0, 1_000, 500_000].map(|allowance| stays(BypassMode::Auto, allowance)),
+            [true, false, true]
+        );
     }
 
     #[test]

@@ -115,9 +115,11 @@ impl<'a> Bypass<'a> {
         let disk = &self.partition.disk;
         let mut entries = lock(&self.queue().entries);
         if !self.is_active() {
-            let bypasses =
-                entry.kind == EntryKind::Append && disk.is_bypassed(entry.body.len() as u64, || waiting);
-            if !bypasses || !disk.bypass_threads.schedule(self.partition.arc()) {
+            let bytes = entry.body.len() as u64;
+            let bypasses = entry.kind == EntryKind::Append
+                && disk.is_bypassed(bytes, || waiting)
+                && !(entry.is_quiet && disk.keeps_quiet_run_in_log(bytes, waiting));
+            if !bypasses || !disk.bypass_threads.schedule(self.partition.arc(), entry.is_quiet) {
                 return disk.wal.submit(entry);
             }
             self.queue().is_active.store(true, Ordering::Release);

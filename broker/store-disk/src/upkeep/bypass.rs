@@ -87,5 +87,5 @@ fn write(partition: &Arc<Partition>, run: &Entry) -> io::Result<Option<BypassIte
         }
         bytes_left = bytes_left.saturating_sub(write.chunk(bytes_left, now_ms)?);
     }
-    write.finish_with(run.first..run.last + 1, &run.body, now_ms).map(Some)
+    write.finish_with(run.first..run.last + 1, &run.body, run.is_quiet, now_ms).map(Some)
 }

@@ -32,7 +32,9 @@ pub struct Pacer {
     /// Whether the device limit has limited any work since the log last asked.
     has_held_back: AtomicBool,
     reads: Transfers,
-    bypassing_writes: Transfers,
+    /// Those of quiet topics have a limit of their own, and so do not wait for the others.
+    busy_bypassing_writes: Transfers,
+    quiet_bypassing_writes: Transfers,
     /// Whether records have come for which somebody waits, since [`Pacer::has_foreground`] last looked, and until when they count.
     saw_foreground: AtomicBool,
     foreground_until_us: AtomicU64,
@@ -51,7 +53,8 @@ impl Default for Pacer {
             quiet_until_us,
             has_held_back: AtomicBool::new(false),
             reads: Transfers::default(),
-            bypassing_writes: Transfers::default(),
+            busy_bypassing_writes: Transfers::default(),
+            quiet_bypassing_writes: Transfers::default(),
             saw_foreground: AtomicBool::new(false),
             foreground_until_us,
         }
@@ -105,8 +108,9 @@ impl Pacer {
     }
 
     /// Like [`Pacer::begin_read`], for a run that bypasses the log. Without a quiet topic, the device gets a part of all runs.
-    pub fn begin_bypassing_write(&self, bytes: u64) -> Transfer<'_> {
-        self.begin(&self.bypassing_writes, bytes, |all_bytes| {
+    pub fn begin_bypassing_write(&self, bytes: u64, is_quiet: bool) -> Transfer<'_> {
+        let writes = if is_quiet { &self.quiet_bypassing_writes } else { &self.busy_bypassing_writes };
+        self.begin(writes, bytes, |all_bytes| {
             let part = (all_bytes / BYPASSING_PARTS).max(self.device_limit.load(Ordering::Relaxed));
             part.min(self.device_limit())
         })
@@ -246,8 +250,10 @@ mod tests {
         pacer.flushed(1_000, 1 << 20, 0);
         let _reads = [(); 2].map(|()| pacer.begin_read(1 << 20));
         assert!(!pacer.take_held_back());
-        let _writes = [(); 2].map(|()| pacer.begin_bypassing_write(1 << 20));
+        let _writes = [(); 2].map(|()| pacer.begin_bypassing_write(1 << 20, false));
         assert!(pacer.take_held_back());
+        let _quiet = pacer.begin_bypassing_write(1 << 20, true);
+        assert!(!pacer.take_held_back());
     }
 
     #[test]

@@ -17,9 +17,37 @@ const THREADS_MAX: usize = 16;
 /// Writes a partition's next run. Returns whether more entries wait.
 pub(crate) type WriteRun = fn(&Arc<Partition>) -> bool;
 
+/// What waits for a thread. Quiet topics overtake busy ones, but never twice in a row.
+struct WaitingLine<T> {
+    quiet: VecDeque<T>,
+    busy: VecDeque<T>,
+    has_overtaken: bool,
+}
+
+impl<T> Default for WaitingLine<T> {
+    fn default() -> WaitingLine<T> {
+        WaitingLine { quiet: VecDeque::new(), busy: VecDeque::new(), has_overtaken: false }
+    }
+}
+
+impl<T> WaitingLine<T> {
+    fn len(&self) -> usize {
+        self.quiet.len() + self.busy.len()
+    }
+
+    fn push(&mut self, item: T, is_quiet: bool) {
+        if is_quiet { &mut self.quiet } else { &mut self.busy }.push_back(item);
+    }
+
+    fn pop(&mut self) -> Option<T> {
+        self.has_overtaken = !self.quiet.is_empty() && (self.busy.is_empty() || !self.has_overtaken);
+        if self.has_overtaken { &mut self.quiet } else { &mut self.busy }.pop_front()
+    }
+}
+
 #[derive(Default)]
 struct State {
-    waiting: VecDeque<Arc<Partition>>,
+    waiting: WaitingLine<Arc<Partition>>,
     threads: Vec<JoinHandle<()>>,
     /// The threads that have a partition.
     busy: usize,
@@ -47,7 +75,7 @@ impl BypassThreads {
     }
 
     /// Has a thread work on a partition until none of its entries waits. Returns false if there is no thread for that.
-    pub(crate) fn schedule(&self, partition: Arc<Partition>) -> bool {
+    pub(crate) fn schedule(&self, partition: Arc<Partition>, is_quiet: bool) -> bool {
         let mut state = lock(&self.shared.state);
         let Some(&write_run) = self.write_run.get().filter(|_| !self.is_stopped()) else { return false };
 
@@ -62,7 +90,7 @@ impl BypassThreads {
             return false;
         }
 
-        state.waiting.push_back(partition);
+        state.waiting.push(partition, is_quiet);
         drop(state);
         self.shared.changed.notify_one();
         true
@@ -105,22 +133,36 @@ impl Shared {
         while let Some(partition) = self.next_partition() {
             let has_more = write_run(&partition);
             // It is dropped outside of the lock, which dropping the disk takes.
-            let again = has_more.then_some(partition);
+            let again = has_more.then(|| (partition.appender().is_quiet(), partition));
 
             let mut state = lock(&self.state);
             state.busy -= 1;
-            state.waiting.extend(again);
+            if let Some((is_quiet, partition)) = again {
+                state.waiting.push(partition, is_quiet);
+            }
         }
     }
 
     /// `None` once the threads are stopped, and nothing waits.
     fn next_partition(&self) -> Option<Arc<Partition>> {
         let is_idle =
-            |state: &mut State| state.waiting.is_empty() && !self.is_stopped.load(Ordering::Relaxed);
+            |state: &mut State| state.waiting.len() == 0 && !self.is_stopped.load(Ordering::Relaxed);
         let mut state =
             self.changed.wait_while(lock(&self.state), is_idle).unwrap_or_else(PoisonError::into_inner);
-        let partition = state.waiting.pop_front()?;
+        let partition = state.waiting.pop()?;
         state.busy += 1;
         Some(partition)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn quiet_topics_overtake_and_starve_no_busy_one() {
+        let mut line = WaitingLine::default();
+        "ABCxyz".chars().for_each(|name| line.push(name, name.is_lowercase()));
+        assert_eq!(String::from_iter(std::iter::from_fn(|| line.pop())), "xAyBzC");
     }
 }

@@ -24,7 +24,7 @@ use chronik_base_protocol::ids::Offset;
 use chronik_base_threads::throttle::StopSignal;
 use chronik_logic_data::clock::Now;
 use chronik_logic_data::feature_level::BYPASS_LEVEL;
-use chronik_logic_data::wal::bypass::{Conditions, Waiting, bypasses};
+use chronik_logic_data::wal::bypass::{Conditions, QuietRuns, Waiting, bypasses};
 
 use self::admission::Admission;
 use self::brake::{BrakeState, Braking};
@@ -59,6 +59,7 @@ pub struct Disk {
     bypass_bytes_min: AtomicU64,
     /// The bytes of all runs that have bypassed the log since the start.
     bypassed_bytes: AtomicU64,
+    quiet_runs: QuietRuns,
     has_wal_device: bool,
     pub data_dir: PathBuf,
     pub wal_dir: PathBuf,
@@ -100,6 +101,7 @@ impl Disk {
             bypass_threads: BypassThreads::default(),
             bypass_bytes_min: AtomicU64::new(u64::MAX),
             bypassed_bytes: AtomicU64::new(0),
+            quiet_runs: QuietRuns::default(),
             has_wal_device: device_of(&wal_dir) != device_of(&data_dir),
             trash: Trash::new(&data_dir),
             data_dir,
@@ -155,6 +157,11 @@ impl Disk {
             lacks_bandwidth: !self.has_wal_device && self.wal.large_writes().is_load_high(),
         };
         self.wal.allows_bypass() && !self.bypass_threads.is_stopped() && bypasses(bytes, waiting, conditions)
+    }
+
+    /// [`QuietRuns::stays_in_log`]
+    pub(crate) fn keeps_quiet_run_in_log(&self, bytes: u64, waiting: Waiting) -> bool {
+        self.quiet_runs.stays_in_log(bytes, waiting, self.live.load().bypass, self.wal.allowance())
     }
 
     /// To be called once, before clients are served.

@@ -115,9 +115,9 @@ impl<'a> SegmentWriting<'a> {
 
     /// Gives about `bytes` of appended batches to the device, within the device limit, and waits for them. They still need a flush,
     /// which then waits only for the file system's journal, while the device takes the next run.
-    pub fn write_back_segments(self, bytes: u64) -> io::Result<()> {
+    pub fn write_back_segments(self, bytes: u64, is_quiet: bool) -> io::Result<()> {
         let Some(file) = self.partition.on_disk().segments.unflushed_file() else { return Ok(()) };
-        let _transfer = self.partition.disk.wal.pacer().begin_bypassing_write(bytes);
+        let _transfer = self.partition.disk.wal.pacer().begin_bypassing_write(bytes, is_quiet);
         write_back(&file)
     }
 

@@ -136,7 +136,7 @@ fn a_checkpoint_leaves_out_a_run_whose_item_is_not_durable() {
         partition.state_for_test().append(&summary, 0).unwrap();
         let mut lost = Fixture::batch(1, LARGE).to_vec();
         patch_base(&mut lost, 1, LeaderEpoch(0)).unwrap();
-        SegmentWrite::begin(&partition).finish_with(1..2, &lost.into(), 0).unwrap();
+        SegmentWrite::begin(&partition).finish_with(1..2, &lost.into(), false, 0).unwrap();
         log.storage.checkpoint(true).unwrap();
         drop(partition);
 
@@ -213,7 +213,7 @@ fn retention_spares_young_records_in_a_segment_that_ends_beyond_the_high_waterma
     patch_base(&mut run, 2, LeaderEpoch(0)).unwrap();
     let mut write = SegmentWrite::begin(&partition);
     write.chunk(1 << 20, 0).unwrap();
-    write.finish_with(2..3, &run.into(), 0).unwrap();
+    write.finish_with(2..3, &run.into(), false, 0).unwrap();
 
     log.storage.apply_retention();
     assert!(!partition.state_for_test().is_deleting() && partition.log_start() == 0);

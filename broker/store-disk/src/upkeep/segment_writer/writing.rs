@@ -132,6 +132,7 @@ impl<'a> SegmentWrite<'a> {
         mut self,
         offsets: Range<Offset>,
         bytes: &Bytes,
+        is_quiet: bool,
         now_ms: i64,
     ) -> io::Result<BypassItem> {
         let writing = self.partition.segment_writing();
@@ -151,7 +152,7 @@ impl<'a> SegmentWrite<'a> {
         let (producers, _) = self.state.finish();
 
         writing.append_chunk(&Chunk { pieces: &batches.into_pieces(), first, next, now_ms }, &self.limits)?;
-        writing.write_back_segments(bytes.len() as u64)?;
+        writing.write_back_segments(bytes.len() as u64, is_quiet)?;
         simulated_bug!(ItemBeforeSync => writing.skip_flush());
         writing.flush_segments()?;
         let producers = [producers_before, producers].map(|state| state.with_limit(self.producers_max));
