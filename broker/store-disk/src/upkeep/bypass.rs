@@ -47,7 +47,9 @@ fn write_measured(partition: &Arc<Partition>, run: &LargeRun) -> Option<BypassIt
     drop(unfinished);
 
     let large_writes = disk.wal.large_writes();
-    if run.joined > 1 || disk.bypass_threads.is_contended() || partition.bypass().has_waiting() {
+    let others_wait =
+        disk.bypass_threads.is_contended() || partition.bypass().has_waiting() || disk.waiters.are_any();
+    if run.joined > 1 || others_wait {
         large_writes.count_contended(began.elapsed());
     }
     item.inspect(|_| large_writes.count_bypassed(bytes, began.elapsed()))

@@ -533,7 +533,7 @@ impl Committer {
 
     fn count_large_group(&self, tallies: &[Tally], flush_us: u64) {
         let entries: u64 = tallies.iter().map(|tally| tally.entries).sum();
-        if entries > 1 || self.commit.waiting() + self.commit.in_flight() > 0 {
+        if entries > 1 || self.commit.waiting() + self.commit.in_flight() > 0 || self.observer.has_waiters() {
             self.shared.large_writes.count_contended(Duration::from_micros(flush_us));
         }
     }

@@ -94,6 +94,10 @@ pub trait WalObserver: Send + Sync {
     fn group(&self, stats: &GroupStats<'_>);
     /// The device has become faster or slower. Called before [`WalObserver::group`].
     fn resized(&self, _sizes: Sizes) {}
+    /// Whether entries wait before they are submitted.
+    fn has_waiters(&self) -> bool {
+        false
+    }
     /// All files are full. Nothing can be written until a checkpoint releases one.
     fn pool_is_full(&self);
 

@@ -120,8 +120,12 @@ pub struct Waiters {
 }
 
 impl Waiters {
+    pub(crate) fn are_any(&self) -> bool {
+        self.has_waiters.load(Ordering::SeqCst)
+    }
+
     pub(super) fn room_was_released(&self) {
-        if self.has_waiters.load(Ordering::SeqCst) {
+        if self.are_any() {
             self.changed.notify_one();
         }
     }

@@ -51,7 +51,7 @@ pub struct Disk {
     pub profiles: Arc<ProfileTable>,
     /// The queue shared by all profiles.
     pub queue: Arc<Admission>,
-    waiters: Arc<Waiters>,
+    pub(crate) waiters: Arc<Waiters>,
     brake: BrakeState,
     pub saturation: Saturation,
     pub bypass_threads: BypassThreads,

@@ -77,6 +77,10 @@ impl WalObserver for DataObserver {
         self.profiles.resize_queues(sizes);
     }
 
+    fn has_waiters(&self) -> bool {
+        self.waiters.are_any()
+    }
+
     fn pool_is_full(&self) {
         let times = self.profiles.metrics.saturation.wal_full.inc() + 1;
         // Less and less often, since a small log may be full several times a second.
