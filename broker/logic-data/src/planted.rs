@@ -183,6 +183,16 @@ bugs! {
     StateNotRebuilt,
     /// A fenced log drops the runs that the WAL has, in favour of their damaged copies in a segment.
     ReplayedRunsDiscarded,
+    /// Each of the following switches one loop of flow control off.
+    NoAdaptiveDelay,
+    NoSpeedEstimate,
+    NoModeComparison,
+    NoSizes,
+    NoDeviceLimit,
+    NoPacer,
+    NoBrake,
+    NoBypassSwitch,
+    NoQuietTopics,
 }
 
 impl Bug {

@@ -47,7 +47,7 @@ pub static STEPS: [Step; 32] = [
     // Clippy holds the lock of `target/debug` at the lowest priority, so it follows all steps that run cargo there.
     step("lints", "clippy and actionlint find nothing; generated files are up to date", Push, Background, &["build", "harness", "unit", "long"], lints),
     step("fuzzers", "builds the fuzz targets", Full, Background, &[], fuzzers),
-    step("sim", "the simulator: clusters with faults, by seed", Push, Background, &["build", "broker"], sim),
+    step("sim", "the simulator: clusters with faults, and what the write path promises", Push, Background, &["build", "broker"], sim),
     step("deny", "licences, sources and bans of all dependencies", Push, Background, &[], deny),
 
     step("failover", "three brokers that are killed, paused and cut off lose nothing", Push, Side, &["build", "broker"], failover),
@@ -199,6 +199,7 @@ fn sim(shell: &Shell<'_>) -> Result<()> {
         Full => (&["--seeds", "100"], "common"),
         Nightly => (&["--seeds", "1000"], "common"),
     };
+    simulate(&["--load", "all"])?;
     simulate(seeds)?;
     simulate(&["--planted", planted, "--aimed"])
 }

@@ -10,6 +10,8 @@
 //!
 //! None of these applies to a lone producer with one batch in flight.
 
+use crate::simulated_bug;
+
 /// The processor time that a group costs, and so the most that an entry saves by joining another group.
 const GROUP_COST_US: u64 = 50;
 /// After this time, or with this size, the fixed cost is a small part of a group's work.
@@ -115,6 +117,7 @@ impl Adaptive {
 
     /// Until when the next group stays open, and why. `None` if it is due.
     pub fn delay(&self, queued: Queued, workers_are_busy: bool, now_us: u64) -> Option<(u64, Delay)> {
+        simulated_bug!(NoAdaptiveDelay => return None);
         if queued.may_save_operation && self.has_few_operations() && queued.bytes < FURTHER_GROUP_BYTES {
             return Some((u64::MAX, Delay::Operations));
         }

@@ -27,6 +27,7 @@ use chronik_base_protocol::ids::WalPosition;
 
 pub use self::accounts::{Account, Accounts, Debt};
 use super::pacing::{Pressure, Rate};
+use crate::simulated_bug;
 
 /// Syncing a segment takes a few operations, in which a disk could write about this many bytes.
 const SYNC_BYTES: u64 = 64 << 10;
@@ -277,6 +278,7 @@ impl Planner {
 
     /// `None` if nothing is known about the disk yet.
     pub fn brake(&self) -> Option<Brake> {
+        simulated_bug!(NoBrake => return None);
         let Plan { oldest, limit, .. } = self.plan?;
         // Far from the limit, nobody needs to count the bytes, unless the writer stops looking and the backlog gets old.
         let is_near = self.end < self.applied_until || self.pressure().is_high();

@@ -3,6 +3,7 @@
 
 use super::profile::PolicyKind;
 use super::quiet::{Allowance, RecentBytes};
+use crate::simulated_bug;
 
 /// The load is the share of about this much time in which the device had large writes.
 const LOAD_PERIOD_US: f64 = 500_000.0;
@@ -95,6 +96,7 @@ impl Load {
     }
 
     pub fn is_high(&self, now_us: u64) -> bool {
+        simulated_bug!(NoBypassSwitch => return false);
         now_us < self.high_until_us
     }
 }

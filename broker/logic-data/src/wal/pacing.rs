@@ -6,6 +6,8 @@
 
 use std::time::Duration;
 
+use crate::simulated_bug;
+
 /// With smaller pieces, their flushes cost more than their bytes.
 pub const PIECE_BYTES_MIN: usize = 256 << 10;
 pub const PIECE_BYTES_MAX: usize = 4 << 20;
@@ -57,11 +59,13 @@ impl Pressure {
 
     /// The pause after a piece that has taken this long.
     pub fn pause(self, worked: Duration) -> Duration {
+        simulated_bug!(NoPacer => return Duration::ZERO);
         worked.mul_f64(PAUSE_FACTOR * (1.0 - 2.0 * self.0).max(0.0)).min(PAUSE_MAX)
     }
 
     /// The size of the next piece.
     pub fn piece_bytes(self, rate: &Rate, flush_time: Duration) -> usize {
+        simulated_bug!(NoPacer => return PIECE_BYTES_MAX);
         let usual =
             (rate.bytes_in(flush_time * FLUSHES_PER_PIECE) as usize).clamp(PIECE_BYTES_MIN, PIECE_BYTES_MAX);
         usual + ((PIECE_BYTES_MAX - usual) as f64 * self.excess().min(1.0).powi(2)) as usize

@@ -7,6 +7,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use chronik_base_protocol::ids::{TopicId, WalPosition};
 
+use crate::simulated_bug;
+
 /// The allowance is this part of what the log writes, and a byte in this many microseconds: 250 kB/s.
 const LOG_DIVISOR: u64 = 64;
 const US_PER_BYTE: u64 = 4;
@@ -36,12 +38,14 @@ pub struct RecentBytes {
 
 impl RecentBytes {
     pub fn is_quiet(&self, allowance: Allowance) -> bool {
+        simulated_bug!(NoQuietTopics => return false);
         self.covered_at.load(Ordering::Relaxed) <= allowance.0 + BURST_BYTES
     }
 
     /// Counts a batch, and returns whether the topic was quiet before it. So a rare batch is quiet however large it is.
     #[inline]
     pub fn add(&self, bytes: u64, allowance: Allowance) -> bool {
+        simulated_bug!(NoQuietTopics => return false);
         let recent = self.covered_at.load(Ordering::Relaxed).saturating_sub(allowance.0);
         self.covered_at.store(allowance.0 + (recent + bytes).min(RECENT_BYTES_MAX), Ordering::Relaxed);
         recent <= BURST_BYTES
@@ -68,6 +72,7 @@ impl QuietWriter {
 
     /// For how much longer one counts as being written; 0 if none does.
     pub fn left_us(&self, now_us: u64) -> u64 {
+        simulated_bug!(NoDeviceLimit => return 0);
         self.last.map_or(0, |(_, until_us)| until_us.saturating_sub(now_us))
     }
 }

@@ -105,6 +105,7 @@ impl SizeEstimate {
 
     /// Returns the sizes if they have changed.
     pub fn written(&mut self, group: GroupWritten, max_in_flight: usize) -> Option<Sizes> {
+        crate::simulated_bug!(NoSizes => return None);
         // Groups that were in flight together have shared the device's time.
         let since_last_us = group.at_us.saturating_sub(self.last_written_us);
         let busy_us = (group.flush_us + group.bypassed.write_us).min(since_last_us);

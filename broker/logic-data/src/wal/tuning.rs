@@ -10,6 +10,8 @@ mod speed;
 
 pub use speed::{Speed, SpeedEstimate};
 
+use crate::simulated_bug;
+
 /// Groups at the start of a turn that do not count, because the previous turn still affects them.
 const SETTLE_GROUPS: u32 = 8;
 /// The first turn of a comparison has at least this many groups and this length. All others are as long as the first.
@@ -100,6 +102,7 @@ impl<W: Copy> Tuner<W> {
     /// A group has become durable. `busy` tells whether more was waiting or in flight at that moment. After a change to a
     /// better way, returns how many times as much it writes.
     pub fn wrote(&mut self, bytes: u64, busy: bool, now_us: u64) -> Option<f64> {
+        simulated_bug!(NoModeComparison => return None);
         match &mut self.state {
             State::Resting { until_us } => {
                 if now_us >= *until_us && !self.others.is_empty() {

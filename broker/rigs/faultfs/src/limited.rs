@@ -14,8 +14,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use fuser::BackgroundSession;
 
-use self::queue::Queue;
-pub use self::queue::{Limits, Usage};
+pub use self::queue::{Limits, Queue, Request, Usage};
 use crate::mount::detach;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -14,8 +14,9 @@ use chronik_base_threads::lock;
 use chronik_logic_data::planted::Bug;
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 
+use crate::loads::{Figures, Load};
 use crate::mix::{Fault, Feature};
-use crate::planted::first_seed_for;
+use crate::planted::{first_seed_for, load_for};
 use crate::report::{NO_PANIC, Report, Violation};
 use crate::run::Plan;
 
@@ -32,7 +33,8 @@ impl Plan {
     fn arguments(&self) -> Vec<String> {
         let planted = self.planted.map(|bug| format!("--planted={bug:?}"));
         let mix = self.mix_of.map(|bug| format!("--mix-of={bug:?}"));
-        [format!("--seed={}", self.seed)].into_iter().chain(planted).chain(mix).collect()
+        let load = self.load.map(|load| format!("--load={}", load.name));
+        [format!("--seed={}", self.seed)].into_iter().chain(planted).chain(mix).chain(load).collect()
     }
 
     fn command(&self) -> Result<Command> {
@@ -103,7 +105,7 @@ fn on_all_processors<J, T: Send>(
 pub fn check(seeds: Range<u64>, keep: Option<&Path>) -> Result<bool> {
     let (started, done, failed) = (Instant::now(), AtomicUsize::new(0), AtomicUsize::new(0));
     let reports = on_all_processors(seeds, |seed| {
-        let plan = Plan { seed, planted: None, mix_of: None };
+        let plan = Plan { seed, planted: None, mix_of: None, load: None };
         let mut report = plan.run()?;
         if seed.is_multiple_of(REPEAT_ONE_IN) && plan.run()?.trace_hash != report.trace_hash {
             let what = "it took another course the second time".to_owned();
@@ -153,15 +155,38 @@ fn print_pairs(reports: &[Report]) -> usize {
     unmet
 }
 
+/// Runs each load with each seed, and prints its figures. True if all promises were kept.
+pub fn measure(loads: &[&'static Load], planted: Option<Bug>, seeds: Range<u64>) -> Result<bool> {
+    let plans = loads.iter().flat_map(|load| seeds.clone().map(move |seed| (*load, seed)));
+    let started = Instant::now();
+    println!("{:24}{}", "load", Figures::HEADING);
+    let passed = on_all_processors(plans, |(load, seed)| {
+        let plan = Plan { seed, planted, mix_of: None, load: Some(load) };
+        let Report { figures, violation, .. } = plan.run()?;
+        println!("{:24}{}", load.name, figures.unwrap_or_default());
+        if let Some(violation) = &violation {
+            plan.report_failure(violation, None)?;
+        }
+        Ok(violation.is_none())
+    })?;
+
+    let failed = passed.iter().filter(|has_passed| !**has_passed).count();
+    println!("{} loads, {failed} failed, in {:.0} s", passed.len(), started.elapsed().as_secs_f64());
+    Ok(failed == 0)
+}
+
 /// Searches for a seed that detects each bug. True if all were found.
 pub fn search(bugs: &[Bug], aimed: bool, seeds: Range<u64>) -> Result<bool> {
     let found = on_all_processors(bugs.iter(), |bug| {
         let name = format!("{bug:?}");
         let first =
             Some(first_seed_for(*bug)).filter(|seed| aimed && seeds.contains(seed)).unwrap_or(seeds.start);
-        for (tried, seed) in (1_u64..).zip((first..seeds.end).chain(seeds.start..first)) {
+        // A promise that only some seeds break would not show what a loop is for.
+        let load = load_for(*bug);
+        let tries = if load.is_some() { 1 } else { u64::MAX };
+        for (tried, seed) in (1..=tries).zip((first..seeds.end).chain(seeds.start..first)) {
             // A panic does not count: clients must be able to see the bug.
-            let plan = Plan { seed, planted: Some(*bug), mix_of: aimed.then_some(*bug) };
+            let plan = Plan { seed, planted: Some(*bug), mix_of: aimed.then_some(*bug), load };
             let violation = plan.run()?.violation;
             if let Some(crash) = violation.as_ref().filter(|violation| violation.check == NO_CRASH) {
                 plan.report_failure(crash, None)?;

@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use chronik_base_threads::lock;
+use chronik_faultfs::limited::Limits;
 use chronik_logic_data::metadata::MetadataLimits;
 use chronik_node_config::Config;
 use chronik_server_startup::{run_until, runtime};
@@ -102,6 +103,7 @@ pub struct Broker {
     stop: Cell<Option<oneshot::Sender<()>>>,
 }
 
+#[derive(Default)]
 pub struct Cluster {
     brokers: Vec<Broker>,
     /// The only broker whose data may be destroyed.
@@ -112,6 +114,8 @@ pub struct Cluster {
     pub has_wal_disk: bool,
     settings: Vec<(&'static str, String)>,
     racks: Option<[&'static str; BROKERS_MAX]>,
+    /// Whether logs and caches have the sizes of their settings.
+    has_usual_sizes: bool,
     has_tiny_logs: bool,
     has_limited_disks: bool,
     /// If another cluster has had these machines before.
@@ -182,6 +186,7 @@ impl Cluster {
             has_wal_disk,
             settings,
             racks,
+            has_usual_sizes: false,
             has_tiny_logs: mix.has(Feature::TinyLogs),
             has_limited_disks: mix.has(Feature::LimitedDisks),
             restore_settings: RefCell::default(),
@@ -189,10 +194,33 @@ impl Cluster {
         };
         cluster.brokers().for_each(replace_disks);
         for id in cluster.brokers().filter(|_| mix.has(Feature::LimitedDisks)) {
-            let bytes_per_second = pick([1_000_000, 2_000_000, 8_000_000]);
-            world(|world| world.hosts[id].disk_bytes_per_second = bytes_per_second);
+            let limits = pick([1e6, 2e6, 8e6]).map(|bytes_per_second| Limits {
+                bytes_per_second,
+                operations_per_second: 3_000.0,
+                latency: Duration::ZERO,
+            });
+            world(|world| world.hosts[id].disk_limits = limits);
         }
         cluster
+    }
+
+    /// Brokers that keep their defaults, apart from `settings`. Their disks take no time until they are limited.
+    pub fn without_faults(brokers: usize, settings: &[(&'static str, &str)]) -> Cluster {
+        let mut settings: Vec<_> = settings.iter().map(|(name, value)| (*name, value.to_string())).collect();
+        settings.extend([
+            ("chronik.admin.token.file", TOKEN_FILE.to_string()),
+            ("chronik.expected.brokers", brokers.to_string()),
+            ("chronik.data.dir", format!("/0/{DATA_DIR}")),
+        ]);
+        for id in 1..=brokers {
+            world(|world| world.hosts[id].disks = [(); 2].map(|()| Disk::new(0)));
+        }
+        Cluster {
+            brokers: (0..brokers).map(|_| Broker::default()).collect(),
+            settings,
+            has_usual_sizes: true,
+            ..Cluster::default()
+        }
     }
 
     pub fn brokers(&self) -> RangeInclusive<HostId> {
@@ -232,6 +260,10 @@ impl Cluster {
         let settings: Vec<(&str, &str)> =
             settings.iter().map(|(name, value)| (*name, value.as_str())).collect();
         let mut config = Config::of(&settings).expect("valid settings");
+        if self.has_usual_sizes {
+            return config;
+        }
+
         // Below what users may set.
         let (file_bytes, snapshot_every) =
             if self.has_tiny_logs { (64 << 10, 20) } else { (1 << 20, 10_000) };

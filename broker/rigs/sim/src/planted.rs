@@ -2,6 +2,7 @@
 
 use chronik_logic_data::planted::Bug;
 
+use crate::loads::{self, Load};
 use crate::mix::{Fault, Feature, Mix};
 
 /// Each of these needs so many things to happen at once that it takes dozens of seeds, or more than have been tried.
@@ -21,17 +22,31 @@ const RARE: [Bug; 9] = [
 const OF_DAMAGE: [Bug; 3] =
     [Bug::RestartedBrokersLeaveAlone, Bug::StateNotRebuilt, Bug::ReplayedRunsDiscarded];
 
-/// The bug of this name; `all`; `common` for those that are not [`RARE`]; or `damage`.
+/// Each loop of flow control, and the [load](crate::loads) that breaks a promise without it.
+const LOOPS: [(Bug, &str); 9] = [
+    (Bug::NoAdaptiveDelay, "gp3-1-requests"),
+    (Bug::NoSpeedEstimate, "gp3-1-light"),
+    (Bug::NoModeComparison, "gp3-1-requests"),
+    (Bug::NoSizes, "slow-3-buffered"),
+    (Bug::NoDeviceLimit, "gp3-1"),
+    (Bug::NoPacer, "gp3-1-moderate"),
+    (Bug::NoBrake, "gp3-1-wide"),
+    (Bug::NoBypassSwitch, "gp3-1-large"),
+    (Bug::NoQuietTopics, "slow-1-rare-batch"),
+];
+
+/// The bug of this name; `all`; `common` for those that are not [`RARE`]; `damage`; or `loops`.
 pub fn by_name(name: &str) -> Result<Vec<Bug>, String> {
     let is_meant = |bug: &Bug| match name {
         "all" => true,
         "common" => !RARE.contains(bug),
         "damage" => OF_DAMAGE.contains(bug),
+        "loops" => load_for(*bug).is_some(),
         name => format!("{bug:?}") == name,
     };
     let bugs: Vec<Bug> = Bug::ALL.iter().copied().filter(is_meant).collect();
     if bugs.is_empty() {
-        Err(format!("expected all, common, damage, or one of {:?}", Bug::ALL))
+        Err(format!("expected all, common, damage, loops, or one of {:?}", Bug::ALL))
     } else {
         Ok(bugs)
     }
@@ -51,6 +66,12 @@ pub fn first_seed_for(bug: Bug) -> u64 {
         Bug::RestartedBrokersLeaveAlone => 5,
         _ => 0,
     }
+}
+
+/// The load under which a bug shows, if it needs no faults.
+pub fn load_for(bug: Bug) -> Option<&'static Load> {
+    let (_, name) = LOOPS.iter().find(|(listed, _)| *listed == bug)?;
+    Some(loads::by_name(name).expect("a load of the table")[0])
 }
 
 pub fn mix_for(bug: Bug) -> Mix {
@@ -127,6 +148,16 @@ pub fn mix_for(bug: Bug) -> Mix {
         Bug::DeposedShareWriteAccepted => (&[ShareGroup], &[CutLinks, Pause]),
         Bug::ShareHoleSkipped => (&[SingleBroker, ShareGroup], &[Kill]),
         Bug::AbortedRecordShared => (&[SingleBroker, ShareGroup, Transactions], &[Kill]),
+        // These get a load instead.
+        Bug::NoAdaptiveDelay
+        | Bug::NoSpeedEstimate
+        | Bug::NoModeComparison
+        | Bug::NoSizes
+        | Bug::NoDeviceLimit
+        | Bug::NoPacer
+        | Bug::NoBrake
+        | Bug::NoBypassSwitch
+        | Bug::NoQuietTopics => (&[], &[]),
         Bug::RestartedBrokersLeaveAlone => (&[], &[]),
         Bug::StateNotRebuilt | Bug::ReplayedRunsDiscarded => (&[SingleBroker], &[]),
         Bug::CheckpointBlocked => (&[SingleBroker, TinyLogs], &[UnwritableDirectory]),

@@ -17,6 +17,8 @@ pub struct Report {
     pub met: Mix,
     pub virtual_time: Duration,
     pub trace_hash: u64,
+    /// What a [load](crate::loads) has measured.
+    pub figures: Option<String>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -44,10 +46,14 @@ pub fn count_fault(fault: Fault) {
 
 /// Prints the report, and ends the process.
 pub fn finish(violation: Option<Violation>) -> ! {
+    finish_with(None, violation)
+}
+
+pub fn finish_with(figures: Option<String>, violation: Option<Violation>) -> ! {
     let (virtual_time, trace_hash) = os::world(|world| (world.elapsed(), world.trace_hash()));
     os::leave();
     let status = i32::from(violation.is_some());
-    let report = Report { violation, met: met().clone(), virtual_time, trace_hash };
+    let report = Report { violation, met: met().clone(), virtual_time, trace_hash, figures };
     let _ = writeln!(std::io::stdout(), "{}", serde_json::json!(report));
     std::process::exit(status)
 }

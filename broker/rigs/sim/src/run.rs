@@ -20,13 +20,14 @@ use tracing_subscriber::util::SubscriberInitExt;
 
 use crate::clients::balance;
 use crate::cluster::Cluster;
+use crate::loads::Load;
 use crate::mix::{Feature, Mix};
 use crate::old_disks::DiskCopies;
 use crate::oracle::{Groups, Queue, Records};
 use crate::random::one_in;
 use crate::report::{self, NO_PANIC, ensure};
 use crate::store::Store;
-use crate::{clients, damage, faults, os, planted, recovery, restore, source};
+use crate::{clients, damage, faults, loads, os, planted, recovery, restore, source};
 
 /// How long anything may take while there is no fault.
 pub const PATIENCE: Duration = Duration::from_secs(120);
@@ -41,6 +42,8 @@ pub struct Plan {
     pub planted: Option<Bug>,
     /// The mix is that for this bug, instead of a random one.
     pub mix_of: Option<Bug>,
+    /// This load runs instead of a mix.
+    pub load: Option<&'static Load>,
 }
 
 /// What the tasks of a run share. They run on machine 0, which has no faults.
@@ -89,6 +92,9 @@ pub fn run(plan: Plan, trace: Option<&str>) -> Result<bool> {
     plan.planted.inspect(|bug| bug.plant());
     os::enter(Seed::new(plan.seed).fork(1), 1 + source::HOST, move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+        if let Some(load) = plan.load {
+            LocalSet::new().block_on(&runtime, loads::simulate(load));
+        }
         let mix = plan.mix_of.map_or_else(Mix::draw, planted::mix_for);
         LocalSet::new().block_on(&runtime, simulate(mix));
         report::finish(None)

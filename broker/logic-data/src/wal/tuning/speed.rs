@@ -1,6 +1,8 @@
 //! Distinguishes fast and slow disks by the log's own flushes. A measurement at the start would only show what else
 //! used the disk at that moment.
 
+use crate::simulated_bug;
+
 /// With shorter flushes, one large group at a time is faster than several smaller ones.
 const SHORT_FLUSH_US: u64 = 500;
 /// Larger groups are not measured, because they take long on any disk.
@@ -41,6 +43,7 @@ pub struct SpeedEstimate {
 impl SpeedEstimate {
     /// A group has become durable. Returns the speed if it has changed.
     pub fn flushed(&mut self, bytes: u64, flush_us: u64, now_us: u64) -> Option<Speed> {
+        simulated_bug!(NoSpeedEstimate => return None);
         if bytes > GROUP_BYTES_MAX {
             return None;
         }

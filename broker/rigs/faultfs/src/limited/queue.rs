@@ -24,13 +24,13 @@ pub struct Usage {
 }
 
 #[derive(Clone, Copy)]
-pub(super) enum Request {
+pub enum Request {
     Read { bytes: u64 },
     Write { bytes: u64 },
 }
 
-#[derive(Default)]
-pub(super) struct Queue {
+#[derive(Clone, Default)]
+pub struct Queue {
     pub limits: Option<Limits>,
     pub usage: Usage,
     /// When the bytes, and when the operations of all requests so far are paid for.

@@ -60,11 +60,25 @@ pub async fn undo_all_decommissions(run: &Run) {
     }
 }
 
+pub fn admin_client() -> Client {
+    http_client::internal(None).timeout(Duration::from_secs(3)).build().expect("an HTTP client")
+}
+
+/// The metrics of those brokers that answer.
+pub async fn metrics_of(http: &Client, brokers: RangeInclusive<HostId>) -> Vec<String> {
+    let mut pages = Vec::new();
+    for broker in brokers {
+        let request =
+            http.get(format!("http://{}:{ADMIN_PORT}/metrics", address_of(broker))).bearer_auth(TOKEN);
+        let response = http_client::send(request, 16 << 20).await;
+        pages.extend(response.map(|(_, page)| String::from_utf8_lossy(&page).into_owned()));
+    }
+    pages
+}
+
 impl Operator<'_> {
     pub fn new(run: &Run) -> Operator<'_> {
-        let http =
-            http_client::internal(None).timeout(Duration::from_secs(3)).build().expect("an HTTP client");
-        Operator { run, http, hosts: run.cluster.brokers() }
+        Operator { run, http: admin_client(), hosts: run.cluster.brokers() }
     }
 
     /// One call of any broker. `None` if there is no answer.
@@ -97,21 +111,8 @@ impl Operator<'_> {
             .expect("a status")
     }
 
-    /// Those of the brokers that answer.
     pub async fn metrics(&self) -> Vec<String> {
-        let mut pages = Vec::new();
-        for broker in self.hosts.clone() {
-            let request = self
-                .http
-                .get(format!("http://{}:{ADMIN_PORT}/metrics", address_of(broker)))
-                .bearer_auth(TOKEN);
-            pages.extend(
-                http_client::send(request, 16 << 20)
-                    .await
-                    .map(|(_, page)| String::from_utf8_lossy(&page).into_owned()),
-            );
-        }
-        pages
+        metrics_of(&self.http, self.hosts.clone()).await
     }
 
     /// Takes or renews the lease, and returns its number.

@@ -1,13 +1,14 @@
 //! A connection that moves on to the next broker until one serves the request. Without metadata, clients also reach leaders and
 //! coordinators that have been replaced.
 
+use std::io;
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::{RequestHeader, ResponseHeader};
 use kafka_protocol::protocol::{Decodable, Encodable, HeaderVersion, Request};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
@@ -38,10 +39,38 @@ pub fn is_retriable(error: ResponseError) -> bool {
     error.is_retriable() || error == ResponseError::ConcurrentTransactions
 }
 
+pub fn encode_request<R: Request>(version: i16, request: &R) -> BytesMut {
+    let mut frame = BytesMut::new();
+    frame.put_u32(0);
+    let header = RequestHeader::default().with_request_api_key(R::KEY).with_request_api_version(version);
+    header
+        .encode(&mut frame, R::header_version(version))
+        .and_then(|()| request.encode(&mut frame, version))
+        .expect("a valid request");
+    let len = frame.len() as u32 - 4;
+    frame[..4].copy_from_slice(&len.to_be_bytes());
+    frame
+}
+
+pub async fn read_response<R: Request>(
+    version: i16,
+    stream: &mut (impl AsyncRead + Unpin),
+) -> io::Result<R::Response> {
+    let mut frame = vec![0; stream.read_u32().await? as usize];
+    stream.read_exact(&mut frame).await?;
+
+    let mut frame = Bytes::from(frame);
+    let header = ResponseHeader::decode(&mut frame, R::Response::header_version(version));
+    Ok(header.and_then(|_| R::Response::decode(&mut frame, version)).expect("a valid response"))
+}
+
 impl Route {
     /// Begins with any broker.
     pub fn new(run: &Run) -> Route {
-        let brokers = run.mix.brokers();
+        Route::to_any_of(run.mix.brokers())
+    }
+
+    pub fn to_any_of(brokers: usize) -> Route {
         Route { brokers, ..Route::to(number(1..=brokers as u64) as HostId) }
     }
 
@@ -57,15 +86,7 @@ impl Route {
 
     /// The outer `None`: nothing was sent.
     async fn attempt<R: Request>(&mut self, version: i16, request: &R) -> Option<Option<R::Response>> {
-        let mut frame = BytesMut::new();
-        frame.put_u32(0);
-        let header = RequestHeader::default().with_request_api_key(R::KEY).with_request_api_version(version);
-        header
-            .encode(&mut frame, R::header_version(version))
-            .and_then(|()| request.encode(&mut frame, version))
-            .expect("a valid request");
-        let len = frame.len() as u32 - 4;
-        frame[..4].copy_from_slice(&len.to_be_bytes());
+        let frame = encode_request(version, request);
 
         // It is put back only after a whole response, so that a call can be cancelled.
         let mut stream = match self.stream.take() {
@@ -79,15 +100,11 @@ impl Route {
         };
         let exchange = async {
             stream.write_all(&frame).await?;
-            let mut response = vec![0; stream.read_u32().await? as usize];
-            stream.read_exact(&mut response).await.map(|_| Bytes::from(response))
+            read_response::<R>(version, &mut stream).await
         };
-        let Ok(Ok(mut response)) = timeout(self.patience, exchange).await else { return Some(None) };
+        let Ok(Ok(response)) = timeout(self.patience, exchange).await else { return Some(None) };
         self.stream = Some(stream);
-        let header = ResponseHeader::decode(&mut response, R::Response::header_version(version));
-        Some(Some(
-            header.and_then(|_| R::Response::decode(&mut response, version)).expect("a valid response"),
-        ))
+        Some(Some(response))
     }
 
     /// Continues with another broker, after a pause.

@@ -224,7 +224,7 @@ replace! {
     fn ftruncate64(fd: c_int, size: i64) -> c_int => files::truncate(fd, size as u64).map(zero);
     fn fsync(fd: c_int) -> c_int => files::flush(fd).map(zero);
     fn fdatasync(fd: c_int) -> c_int => files::flush(fd).map(zero);
-    fn sync_file_range(fd: c_int, at: i64, len: i64, flags: c_uint) -> c_int => Ok(0);
+    fn sync_file_range(fd: c_int, at: i64, len: i64, flags: c_uint) -> c_int => files::write_back(fd).map(zero);
     fn flock(fd: c_int, operation: c_int) -> c_int => Ok(0);
     fn chmod(path: *const c_char, mode: c_uint) -> c_int => Ok(0);
     fn fchmod(fd: c_int, mode: c_uint) -> c_int => Ok(0);

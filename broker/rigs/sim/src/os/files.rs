@@ -3,10 +3,12 @@
 
 use std::ffi::{OsStr, OsString};
 use std::path::{Component, Path};
-use std::time::Duration;
+use std::time::Instant;
 
+use chronik_faultfs::limited::{Limits, Request};
 use chronik_faultfs::state::{Attr, BLOCK_BYTES, FileSystem, Handle, Ino, NewAttr, ROOT};
 
+use super::device::Device;
 use super::threads::{self, exit_process};
 use super::{Errno, HostId, Nanos, Object, World, world};
 
@@ -21,8 +23,7 @@ pub struct Disk {
     /// This file cannot be opened.
     pub unopenable: Option<Ino>,
     flush_time: Nanos,
-    /// With a limited bandwidth: when all bytes so far have been transferred.
-    busy_until: Duration,
+    device: Device,
     unwritable: Option<Ino>,
 }
 
@@ -40,7 +41,7 @@ impl Disk {
             is_hung: false,
             unopenable: None,
             flush_time,
-            busy_until: Duration::ZERO,
+            device: Device::default(),
             unwritable: None,
         }
     }
@@ -198,24 +199,30 @@ fn use_device(disk: usize, is_flush: bool) {
     }
 }
 
-/// Adds bytes to the queue of a file's disk, if its bandwidth is limited. Returns the time until that queue is empty.
-fn transfer(fd: i32, bytes: usize) -> Result<Nanos, Errno> {
+/// Runs `work` on the device of an open file, if the machine's disks are limited.
+fn on_device<T>(fd: i32, work: impl FnOnce(&mut Device, Limits, Ino) -> T) -> Result<Option<T>, Errno> {
     world(|world| {
-        let Some(bytes_per_second) = world.hosts[world.host()].disk_bytes_per_second else { return Ok(0) };
-        let (now, disk) = (world.elapsed(), world.file(fd)?.disk);
-        let busy_until = &mut world.disk(disk).busy_until;
-        *busy_until = now.max(*busy_until) + Duration::from_secs_f64(bytes as f64 / bytes_per_second as f64);
-        Ok((*busy_until - now).as_nanos() as Nanos)
+        let file = *world.file(fd)?;
+        let limits = world.hosts[world.host()].disk_limits;
+        Ok(limits.map(|limits| work(&mut world.disk(file.disk).device, limits, file.ino)))
     })
 }
 
-/// Waits for these bytes, and for all that were queued before them.
-fn wait_for_transfer(fd: i32, bytes: usize) -> Result<(), Errno> {
-    match transfer(fd, bytes)? {
-        0 => {}
-        time => threads::sleep(time),
+/// Waits for a request to a limited device, and so for all that were queued before it.
+fn transfer(fd: i32, request: Request) -> Result<(), Errno> {
+    let now = Instant::now();
+    if let Some(time) = on_device(fd, |device, limits, _| device.add(request, limits, now))? {
+        threads::sleep(time.as_nanos() as Nanos);
     }
     Ok(())
+}
+
+/// Gives a file's pages in the cache to a limited device, and waits for them.
+pub(super) fn write_back(fd: i32) -> Result<(), Errno> {
+    match on_device(fd, |device, _, ino| device.take_dirty_bytes(ino))? {
+        None | Some(0) => Ok(()),
+        Some(bytes) => transfer(fd, Request::Write { bytes }),
+    }
 }
 
 /// Runs an operation that changes a directory.
@@ -319,7 +326,7 @@ fn on_file<T>(
 pub(super) fn read(fd: i32, buffer: &mut [u8], at: Option<u64>) -> Result<usize, Errno> {
     // Other reads are assumed to find their pages in the cache.
     if world(|world| world.file(fd).map(|file| file.flags))? & libc::O_DIRECT != 0 {
-        wait_for_transfer(fd, buffer.len())?;
+        transfer(fd, Request::Read { bytes: buffer.len() as u64 })?;
     }
     on_file(fd, false, |disk, file| {
         let bytes = disk.files.read(file.ino, file.handle, at.unwrap_or(file.position), buffer.len())?;
@@ -331,17 +338,22 @@ pub(super) fn read(fd: i32, buffer: &mut [u8], at: Option<u64>) -> Result<usize,
 
 /// Writes at an offset, or at the file's position.
 pub(super) fn write(fd: i32, bytes: &[u8], at: Option<u64>) -> Result<usize, Errno> {
-    world(|world| world.trace((bytes.len(), &bytes[..bytes.len().min(256)])));
-    let flags = on_file(fd, false, |disk, file| {
+    world(|world| world.trace_bytes(bytes));
+    let (flags, has_grown) = on_file(fd, false, |disk, file| {
         disk.check_writable(file.dir)?;
+        let size = disk.files.attr(file.ino)?.size;
         if file.flags & libc::O_APPEND != 0 {
-            file.position = disk.files.attr(file.ino)?.size;
+            file.position = size;
         }
         disk.files.write(file.ino, file.handle, at.unwrap_or(file.position), bytes)?;
         file.position += if at.is_none() { bytes.len() as u64 } else { 0 };
-        Ok(file.flags)
+        Ok((file.flags, disk.files.attr(file.ino)?.size > size))
     })?;
-    transfer(fd, bytes.len())?;
+
+    on_device(fd, |device, _, ino| device.note_write(ino, bytes.len() as u64, has_grown))?;
+    if flags & libc::O_DIRECT != 0 {
+        write_back(fd)?;
+    }
     if flags & libc::O_DSYNC != 0 {
         flush(fd)?;
     }
@@ -367,7 +379,10 @@ pub(super) fn truncate(fd: i32, size: u64) -> Result<(), Errno> {
 }
 
 pub(super) fn flush(fd: i32) -> Result<(), Errno> {
-    wait_for_transfer(fd, 0)?;
+    write_back(fd)?;
+    for request in on_device(fd, |device, _, ino| device.take_journal_writes(ino))?.unwrap_or_default() {
+        transfer(fd, *request)?;
+    }
     on_file(fd, true, |disk, file| match disk.files.attr(file.ino)?.directory {
         true => disk.files.flush_dir(file.ino),
         false => disk.files.flush(file.ino, file.handle),

@@ -7,6 +7,7 @@
 mod calls;
 #[cfg(target_arch = "x86_64")]
 mod context;
+mod device;
 mod files;
 mod memory;
 mod net;
@@ -21,6 +22,7 @@ use std::sync::{LazyLock, Mutex};
 use std::time::Duration;
 
 use chronik_base_threads::lock;
+use chronik_faultfs::limited::Limits;
 use chronik_faultfs::seed::Seed;
 use chronik_faultfs::state::CutMode;
 pub use files::Disk;
@@ -44,8 +46,8 @@ pub struct Host {
     pub disks: [Disk; 2],
     /// Disk 0 reports no more free space than its segments leave of this. Writes succeed nevertheless.
     pub segment_space_bytes: Option<u64>,
-    /// The bandwidth of each disk, if it is limited.
-    pub disk_bytes_per_second: Option<u64>,
+    /// What each of its disks can transfer, if that is limited.
+    pub disk_limits: Option<Limits>,
     /// By how much its system clock is wrong, in milliseconds.
     pub clock_error_ms: i64,
     /// The power fails at the disk operation that counts this down to zero.
@@ -85,6 +87,8 @@ enum Event {
 pub struct World {
     pub hosts: Vec<Host>,
     pub random: Seed,
+    /// No segment is delayed by more than a usual one in a data centre.
+    pub has_steady_network: bool,
     now: Nanos,
     /// By time, then in the order in which they were added.
     events: BTreeMap<(Nanos, u64), Event>,
@@ -102,6 +106,7 @@ static WORLD: LazyLock<Mutex<World>> = LazyLock::new(|| {
     Mutex::new(World {
         hosts: Vec::new(),
         random: Seed::new(0),
+        has_steady_network: false,
         now: 0,
         events: BTreeMap::new(),
         events_added: 0,
@@ -148,13 +153,18 @@ impl World {
         self.scheduler.host()
     }
 
-    /// A hash of all switches between threads, and all bytes that were sent or stored.
+    /// A hash of all switches between threads, and the beginning of all that was sent or stored.
     pub fn trace_hash(&self) -> u64 {
         self.trace.finish()
     }
 
     fn trace(&mut self, what: impl Hash) {
         (self.now, what).hash(&mut self.trace);
+    }
+
+    /// Hashing all bytes would take most of the time of a large transfer.
+    fn trace_bytes(&mut self, bytes: &[u8]) {
+        self.trace((bytes.len(), &bytes[..bytes.len().min(256)]));
     }
 
     /// Reading changes nothing, so that a run takes the same course with and without its logs.

@@ -170,7 +170,7 @@ impl World {
         if self.net.sockets[id].error.is_some() {
             return Err(libc::EPIPE);
         }
-        self.trace(&bytes);
+        self.trace_bytes(&bytes);
         let sender = self.net.sockets[id].host;
         if let Some(trap) = self.net.trap.take_if(|trap| trap.sender == sender && (trap.is_sprung_by)(&bytes))
         {
@@ -227,6 +227,7 @@ impl World {
 
     fn send_segment(&mut self, id: usize, segment: Segment) {
         let delay = match self.random.one_in(50) {
+            _ if self.has_steady_network => self.random.between(20_000, 100_000),
             true => self.random.between(1_000_000, 100_000_000),
             false => self.random.between(20_000, 2_000_000),
         };
