@@ -14,7 +14,7 @@ use tracing_subscriber::layer::{Context, Layer};
 pub(crate) type Alias = (&'static str, &'static str);
 
 /// The first one that matches counts.
-pub(crate) const ALIASES: [Alias; 19] = [
+pub(crate) const ALIASES: [Alias; 21] = [
     ("chronik_base_logging", "chronik_common::logging"),
     ("chronik_cluster_coordinators", "chronik_coordination"),
     ("chronik_cluster_monitoring", "chronik_common"),
@@ -29,6 +29,8 @@ pub(crate) const ALIASES: [Alias; 19] = [
     ("chronik_server_startup::new_users", "chronik_config::sasl::new_users"),
     ("chronik_server_startup::placement", "chronik_background::placement"),
     ("chronik_server_startup", "chronik_runtime::run"),
+    ("chronik_store_disk::flow::mode", "chronik_storage::wal::mode"),
+    ("chronik_store_disk::flow::saturation", "chronik_storage::partition::disk::saturation"),
     ("chronik_store_disk", "chronik_storage"),
     ("chronik_store_tier", "chronik_tier"),
     ("chronik_task_balance", "chronik_background::balance"),

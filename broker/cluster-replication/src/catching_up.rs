@@ -18,8 +18,8 @@ use chronik_base_clock::steady_ms;
 use chronik_base_protocol::ids::{BrokerId, TopicIdPartition};
 use chronik_cluster_peer::message::replication::CatchUpRequest;
 use chronik_cluster_peer::{PeerError, PeerRequest, PeerResponse};
+use chronik_logic_data::flow::pacing::Pressure;
 use chronik_logic_data::replication::{Answer, Fetch, Throttle, Window};
-use chronik_logic_data::wal::pacing::Pressure;
 use chronik_store_disk::partition::changed::ChangedPartitions;
 use chronik_store_disk::partition::replica::{Appended, FetchedBy};
 use chronik_store_disk::partition::waiting::Confirmation;
@@ -146,7 +146,7 @@ impl Replication {
             sleep_until(limits.write_after).await;
         }
         let braked_bytes = self.braked_bytes(&answers, FetchedBy::CatchingUp);
-        self.logs.disk.brake().admit_catching_up(braked_bytes as u64).await;
+        self.logs.disk.flow.brake.admit_catching_up(braked_bytes as u64).await;
 
         let started = Instant::now();
         let written = self.append_fetched(leader, answers, rank.throttle, behind, limits);

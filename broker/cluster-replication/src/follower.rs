@@ -126,7 +126,7 @@ impl Replication {
         session: &mut Session,
     ) -> Result<(), ReplicationError> {
         let changed = queues.queue(session.fetcher.index);
-        let brake = self.logs.disk.brake();
+        let brake = &self.logs.disk.flow.brake;
         while session.fetcher.count == self.fetchers() {
             let debt = brake.followers_debt();
             let is_braked = session.credit.is_used_up(debt);
@@ -276,7 +276,7 @@ impl Replication {
     fn append(&self, answers: ReplicateResponse, changed: &Arc<ChangedPartitions>, session: &mut Session) {
         session.last_answer_had_content = !answers.answers.is_empty();
         let braked_bytes = self.braked_bytes(&answers.answers, FetchedBy::Following);
-        if let Some(debt) = self.logs.disk.brake().charge_followers(braked_bytes as u64) {
+        if let Some(debt) = self.logs.disk.flow.brake.charge_followers(braked_bytes as u64) {
             session.credit.received(braked_bytes, debt);
         }
 

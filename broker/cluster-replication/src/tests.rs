@@ -22,13 +22,12 @@ use chronik_logic_data::replication::Fetch;
 use chronik_logic_data::replication::Fetcher;
 use chronik_node_config::Config;
 use chronik_server_kafka::api::testing::Fixture;
+use chronik_store_disk::flow::admission::Admission;
 use chronik_store_disk::handle::{Logs, PartitionHandle};
 use chronik_store_disk::logs;
 use chronik_store_disk::metrics::StorageMetrics;
 use chronik_store_disk::partition::disk::Disk;
-use chronik_store_disk::partition::disk::admission::Admission;
 use chronik_store_disk::partition::disk::observer::DataObserver;
-use chronik_store_disk::partition::disk::profiles::ProfileTable;
 use chronik_store_disk::partition::waiting::{Confirmation, Unconfirmed};
 use chronik_store_disk::partition::{Acknowledge, Partition};
 use chronik_store_disk::wal::{ChosenMode, Engine, FlushMode, WalOptions};
@@ -61,13 +60,12 @@ impl Drop for Member {
 
 fn open_logs(dir: &std::path::Path, before: &MetadataImage) -> Arc<LogManager> {
     let metrics = Arc::new(StorageMetrics::default());
-    let profiles = Arc::new(ProfileTable::new(metrics.clone()));
-    for (name, definition) in before.wal_profiles() {
-        profiles.define(name, definition);
-    }
     let (fail, _) = watch::channel(None);
     let queue = Admission::new(1_000_000, 1 << 30);
-    let observer = Arc::new(DataObserver::new(profiles, queue, metrics.wal("data"), fail));
+    let observer = Arc::new(DataObserver::new(queue, metrics.clone(), fail));
+    for (name, definition) in before.wal_profiles() {
+        observer.flow.profiles.define(name, definition);
+    }
     let (data_dir, wal_dir) = (dir.join("data"), dir.join("wal"));
     std::fs::create_dir_all(&data_dir).unwrap();
     std::fs::create_dir_all(&wal_dir).unwrap();
@@ -82,7 +80,7 @@ fn open_logs(dir: &std::path::Path, before: &MetadataImage) -> Arc<LogManager> {
         mode: ChosenMode::new(FlushMode::Fdatasync, 1, "test"),
         other_modes: Vec::new(),
         workers: None,
-        profiles: observer.profiles.definitions(),
+        profiles: observer.flow.profiles.definitions(),
     };
     let (wal, recovered) = logs::open(
         &data_dir,
@@ -331,7 +329,7 @@ async fn a_braked_follower_stops_only_the_busy_topic_and_continues_by_itself() {
     }
 
     // The follower's debt is renewed for as long as the test needs it.
-    let brake = follower.logs.disk.brake();
+    let brake = &follower.logs.disk.flow.brake;
     brake.fix_at(Some(1e6));
     let in_debt = async {
         loop {

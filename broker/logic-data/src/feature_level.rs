@@ -84,7 +84,7 @@ pub const MANUAL_MARKS_LEVEL: u16 = 12;
 /// From this feature level on, a WAL profile may set its `weight`.
 pub const WEIGHTS_LEVEL: u16 = 13;
 
-/// From this feature level on, large runs may [bypass](crate::wal::bypass) the write-ahead log, whose files have version 2.
+/// From this feature level on, large runs may [bypass](crate::flow::bypass) the write-ahead log, whose files have version 2.
 pub const BYPASS_LEVEL: u16 = 13;
 
 /// From this feature level on, links copy the settings of groups, and the progress of share groups.

@@ -16,6 +16,7 @@ pub mod empty_volumes;
 pub mod expired;
 pub mod feature_level;
 pub mod fence_report;
+pub mod flow;
 pub mod health;
 pub mod internal_topics;
 pub mod last_rebalance;

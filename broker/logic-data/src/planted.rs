@@ -183,7 +183,7 @@ bugs! {
     StateNotRebuilt,
     /// A fenced log drops the runs that the WAL has, in favour of their damaged copies in a segment.
     ReplayedRunsDiscarded,
-    /// Each of the following switches one loop of flow control off.
+    /// Each of the following switches one loop of [flow control](crate::flow) off.
     NoAdaptiveDelay,
     NoSpeedEstimate,
     NoModeComparison,

@@ -497,7 +497,7 @@ static OWN: &[Key] = &[
     ),
     key(
         "chronik.wal.profile",
-        chronik_logic_data::wal::profile::DEFAULT_PROFILE,
+        chronik_logic_data::flow::profile::DEFAULT_PROFILE,
         text("the name of a WAL profile", |c, v| {
             c.wal_profile = v.to_string();
             Ok(())
@@ -784,7 +784,7 @@ pub fn listing() -> String {
             key.env_name()
         ));
     }
-    let fields = chronik_logic_data::wal::profile::WalProfile::FIELDS.join(", ");
+    let fields = chronik_logic_data::flow::profile::WalProfile::FIELDS.join(", ");
     out.push_str(&format!(
         "chronik.wal.profile.NAME.FIELD\n    One field of a WAL profile: of a built-in one (low, medium, \
          high, ultra), or of a new one, whose other fields are copied from high. Written to the cluster's \

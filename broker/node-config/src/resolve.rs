@@ -2,8 +2,8 @@
 
 use std::path::PathBuf;
 
+use chronik_logic_data::flow::profile;
 use chronik_logic_data::metadata::config::{CORDONED, ConfigError as SettingError, check_cordoned, groups};
-use chronik_logic_data::wal::profile;
 
 use super::values::{Values, has_placeholder, profile_key};
 use super::{Config, ConfigError, Listener, ProcessContext, default_data_dir, kraft, listeners};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use chronik_logic_data::wal::profile;
+use chronik_logic_data::flow::profile;
 
 use super::kafka::{self, Meaning};
 use super::{Config, ConfigError, Key, Source, authentication, find, keys, tls};

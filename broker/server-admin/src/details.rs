@@ -14,9 +14,9 @@ use chronik_cluster_peer::message::group_details::{GroupDetails, GroupResponse, 
 use chronik_cluster_peer::message::monitoring::{Filter, GroupReport};
 use chronik_logic_controller::require_level;
 use chronik_logic_data::feature_level::DETAILS_LEVEL;
+use chronik_logic_data::flow::profile::WalProfile;
 use chronik_logic_data::metadata::config::{ConfigSource, describe_topic};
 use chronik_logic_data::metadata::{MetadataImage, TopicImage};
-use chronik_logic_data::wal::profile::WalProfile;
 use chronik_server_kafka::broker::Broker;
 use chronik_server_kafka::monitoring::{group_details, lag, progress};
 use schemars::JsonSchema;

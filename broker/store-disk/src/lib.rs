@@ -1,9 +1,9 @@
 //! The inside of the program `chronik`, not a stable interface: partitions, their segments, the write-ahead log, and the
 //! tasks that maintain them. It knows no network.
 //!
-//! From the bottom up: [`wal`] and [`segments`] are the files. A [`partition`] decides what goes into them, and answers
-//! reads. [`upkeep`] works on partitions in the background. [`logs`] opens all of that, and [`handle`] is what the
-//! server sees of a partition.
+//! From the bottom up: [`flow`] shares the disk's time. [`wal`] and [`segments`] are the files. A [`partition`] decides what
+//! goes into them, and answers reads. [`upkeep`] works on partitions in the background. [`logs`] opens all of that, and
+//! [`handle`] is what the server sees of a partition.
 
 // `println!` and `eprintln!` panic when the output is closed.
 #![deny(clippy::print_stdout, clippy::print_stderr)]
@@ -14,6 +14,7 @@
 pub mod capacity;
 pub mod clock;
 pub mod directory;
+pub mod flow;
 pub mod handle;
 pub mod logs;
 pub mod metrics;

@@ -28,13 +28,12 @@ use tempfile::TempDir;
 use tokio::runtime::Runtime;
 use tokio::sync::{oneshot, watch};
 
+use crate::flow::admission::Admission;
 use crate::handle::{Logs, PartitionHandle};
 use crate::logs::{self, LogManager};
 use crate::metrics::StorageMetrics;
 use crate::partition::disk::Disk;
-use crate::partition::disk::admission::Admission;
 use crate::partition::disk::observer::DataObserver;
-use crate::partition::disk::profiles::ProfileTable;
 use crate::partition::waiting::Waiter;
 use crate::partition::{Accepted, Partition, Refused, Settings};
 use crate::upkeep::cleaner::Cleaner;
@@ -539,13 +538,12 @@ impl TestStorage {
 
     fn open(&mut self, dir: PathBuf) {
         let (data_dir, wal_dir) = (dir.join("data"), dir.join("wal"));
-        let profiles = Arc::new(ProfileTable::new(self.metrics.clone()));
-        for (name, definition) in self.image.wal_profiles() {
-            profiles.define(name, definition);
-        }
         let (fail, failure) = watch::channel(None);
         let queue = Admission::new(1_000_000, 1 << 30);
-        let observer = Arc::new(DataObserver::new(profiles, queue, self.metrics.wal("data"), fail));
+        let observer = Arc::new(DataObserver::new(queue, self.metrics.clone(), fail));
+        for (name, definition) in self.image.wal_profiles() {
+            observer.flow.profiles.define(name, definition);
+        }
         let disk_uuid = DiskUuid(Uuid::from_u128(7));
         let options = WalOptions {
             name: "data",
@@ -558,7 +556,7 @@ impl TestStorage {
             mode: ChosenMode::new(FlushMode::Fdatasync, 2, "test"),
             other_modes: Vec::new(),
             workers: None,
-            profiles: observer.profiles.definitions(),
+            profiles: observer.flow.profiles.definitions(),
         };
         let memory =
             logs::ReplayMemory { producers: ProducerBudget::UNLIMITED, cache_bytes: self.tail_bytes };

@@ -12,7 +12,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use chronik_base_protocol::ids::Uuid;
 use chronik_client::{Connection, error_name};
-use chronik_logic_data::wal::pacing::Pressure;
+use chronik_logic_data::flow::pacing::Pressure;
 use chronik_store_disk::partition::waiting::Confirmation;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::fetch_response::PartitionData;

@@ -2,8 +2,8 @@
 
 use std::sync::atomic::AtomicU64;
 
+use chronik_logic_data::flow::profile::WalProfile;
 use chronik_logic_data::metadata::MetadataImage;
-use chronik_logic_data::wal::profile::WalProfile;
 use chronik_store_disk::metrics::Labels;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;

@@ -278,7 +278,7 @@ fn is_missing(image: &MetadataImage, record: &MetadataRecord) -> bool {
             image.config(resource).and_then(|settings| settings.get(name)) != value.as_ref()
         }
         MetadataRecord::WalProfile { name, .. } => {
-            let built_in = chronik_logic_data::wal::profile::built_in()
+            let built_in = chronik_logic_data::flow::profile::built_in()
                 .remove(name.as_str())
                 .map(|(profile, _)| profile);
             image.wal_profile(name).map(|profile| &**profile) == built_in.as_ref()

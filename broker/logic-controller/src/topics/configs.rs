@@ -889,7 +889,7 @@ mod tests {
         assert_eq!(weight(&image), Some(100));
         assert_eq!(weight(&alter(&image, default(), &[delete(WEIGHT)]).unwrap()), Some(10));
 
-        let released = chronik_logic_data::wal::profile::WalProfile::FIELDS[..7].iter();
+        let released = chronik_logic_data::flow::profile::WalProfile::FIELDS[..7].iter();
         let names: Vec<String> = released.map(|field| format!("chronik.wal.profile.x.{field}")).collect();
         let resets: Vec<_> = names.iter().map(|name| delete(name)).collect();
         assert_eq!(weight(&alter(&image, default(), &resets).unwrap()), None);

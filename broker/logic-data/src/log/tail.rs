@@ -17,7 +17,7 @@ pub struct WalSpan {
     pub len: u32,
 }
 
-/// Consecutive whole batches of one partition in one commit group. If they have [bypassed](crate::wal::bypass) the WAL, the span
+/// Consecutive whole batches of one partition in one commit group. If they have [bypassed](crate::flow::bypass) the WAL, the span
 /// has only their length: they are in segments from the beginning, so it is never read.
 #[derive(Clone, Debug)]
 pub struct Run {

@@ -11,12 +11,12 @@ use super::link::{Copied, Link, LinkedTopic};
 use super::record::{ConfigResource, Maintenance, MetadataError, MetadataRecord};
 use super::tier::DeletedTopic;
 use crate::feature_level::{FEATURE_LEVEL, SAFE_DEFAULTS_LEVEL};
+use crate::flow::profile::{self, WalProfile};
 use crate::internal_topics::INTERNAL_TOPICS;
 use crate::link::status::State;
 use crate::security::acl::Acl;
 use crate::security::quota::{Entity, Kind, Rate};
 use crate::tier::TierState;
-use crate::wal::profile::{self, WalProfile};
 
 /// The differences between two images, for components that must react to them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -8,9 +8,9 @@ use serde::{Deserialize, Serialize};
 
 use super::config::TopicConfig;
 use super::image::{NO_LEADER, PartitionImage};
+use crate::flow::profile::AckMode;
 use crate::internal_topics::INTERNAL_TOPICS;
 use crate::simulated_bug;
-use crate::wal::profile::AckMode;
 
 /// Which replicas have flushed a record when `acks=all` is answered. All in-sync replicas have received it. A greater
 /// rule guarantees less.

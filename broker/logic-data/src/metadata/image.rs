@@ -22,10 +22,10 @@ use super::record::{
 };
 use super::tier::TierImage;
 use crate::balance::Usage;
+use crate::flow::profile::{self, WalProfile};
 use crate::security::acl::Acls;
 use crate::security::quota::Quotas;
 use crate::security::users::Users;
-use crate::wal::profile::{self, WalProfile};
 
 /// The leader of a partition that has none.
 pub const NO_LEADER: BrokerId = BrokerId(-1);

@@ -17,11 +17,11 @@ use super::EarlyAcks;
 use super::link::{Copied, Link, LinkedTopic};
 use super::tier::{DeletedTopic, Restore, TierOwner};
 use crate::feature_level::FEATURE_LEVEL;
+use crate::flow::profile::WalProfile;
 use crate::security::acl::Acl;
 use crate::security::quota::{Entity, Kind, Rate};
 use crate::security::users::{Credential, ScramMechanism};
 use crate::tier::TierState;
-use crate::wal::profile::WalProfile;
 
 /// The protocol of a listener.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

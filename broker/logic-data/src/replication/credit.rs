@@ -2,7 +2,7 @@
 //!
 //! Its leader then sends only quiet topics, so that these and offset commits are still replicated at once.
 
-use crate::wal::brake::Debt;
+use crate::flow::brake::Debt;
 
 /// A fetcher waits for the end of a debt once it has received this many bytes during it.
 const CREDIT_BYTES: usize = 64 << 10;

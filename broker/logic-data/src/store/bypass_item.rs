@@ -1,4 +1,4 @@
-//! The body of a `SegmentAppend` item, which stands in the write-ahead log for a run that has [bypassed](crate::wal::bypass) it.
+//! The body of a `SegmentAppend` item, which stands in the write-ahead log for a run that has [bypassed](crate::flow::bypass) it.
 //!
 //! The item vouches for its partition's segments up to the end of the run. So it lists all files that have grown since the
 //! last checkpoint, and needs no earlier item. It lists them as they were appended to: files that compaction or a repair has made

@@ -1,7 +1,7 @@
 //! Rebuilds the partitions from the checkpoint and the write-ahead log after a restart.
 //!
 //! Replay skips what is in segments already, so the WAL may overlap with them. It adopts the segments that the items of
-//! [bypassed](crate::wal::bypass) runs vouch for, and verifies those runs. A partition that has lost records, or
+//! [bypassed](crate::flow::bypass) runs vouch for, and verifies those runs. A partition that has lost records, or
 //! may have, is fenced: it is not served until its [`Loss`] is resolved.
 
 use std::collections::{BTreeMap, VecDeque};

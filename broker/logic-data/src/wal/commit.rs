@@ -15,14 +15,14 @@ use std::collections::VecDeque;
 
 use chronik_base_protocol::ids::WalPosition;
 
-use super::adaptive::{Adaptive, Delay, FURTHER_GROUP_BYTES, Flushed, Queued};
 use super::format::{
     BLOCK, Entry, EntryKind, FILE_HEADER_LEN, FileHeader, GROUP_HEADER_LEN, GroupBuffer, ITEM_LEN, Item,
     Layout, round_up,
 };
-use super::policy::{GroupPolicy, Load, policy_of};
-use super::profile::{PolicyKind, WalProfile};
 use super::queue::{Queue, Waiting};
+use crate::flow::adaptive::{Adaptive, Delay, FURTHER_GROUP_BYTES, Flushed, Queued};
+use crate::flow::policy::{GroupPolicy, Load, policy_of};
+use crate::flow::profile::{PolicyKind, WalProfile};
 
 /// The largest entry body: the format has 32 bits for the length of a group. A file is made as large as it needs.
 pub const ENTRY_BYTES_MAX: u64 = u32::MAX as u64 / 2;
@@ -172,9 +172,9 @@ pub struct GroupCommit<C, B> {
     max_in_flight: usize,
     /// Whether the adaptive policy may use fewer groups in flight than `max_in_flight`.
     saves_operations: bool,
-    /// See [`Sizes::group_bytes`](super::sizes::Sizes::group_bytes).
+    /// See [`Sizes::group_bytes`](crate::flow::sizes::Sizes::group_bytes).
     group_bytes_max: u64,
-    /// See [`Sizes::in_flight_bytes`](super::sizes::Sizes::in_flight_bytes).
+    /// See [`Sizes::in_flight_bytes`](crate::flow::sizes::Sizes::in_flight_bytes).
     in_flight_bytes_max: u64,
     /// The entries at the front of the queue that only `group_bytes_max` has kept out of a group. They stay due.
     left_over: usize,

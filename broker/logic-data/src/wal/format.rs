@@ -422,7 +422,7 @@ pub struct Entry<C> {
     /// It comes from the partition's leader on another broker, and so takes no room in the queues of producers. Also set for
     /// `SegmentAppend`, whose client releases the room of its run.
     pub is_from_leader: bool,
-    /// Its topic is [quiet](super::quiet), so it may overtake the entries of other partitions.
+    /// Its topic is [quiet](crate::flow::quiet), so it may overtake the entries of other partitions.
     pub is_quiet: bool,
     pub client: C,
 }

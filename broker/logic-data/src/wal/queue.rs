@@ -1,4 +1,4 @@
-//! The entries that wait for a commit group. Those of [quiet](super::quiet) topics overtake the others, by up to half of
+//! The entries that wait for a commit group. Those of [quiet](crate::flow::quiet) topics overtake the others, by up to half of
 //! the bytes. A partition's entries keep their order: a quiet one takes the earlier ones along.
 
 use std::collections::VecDeque;

@@ -15,7 +15,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use chronik_base_threads::memory_budget::MemoryBudget;
 use chronik_cluster_monitoring::metrics::NetworkMetrics;
-use chronik_store_disk::partition::disk::admission::Admission;
+use chronik_store_disk::flow::admission::Admission;
 use prometheus_client::metrics::counter::Counter;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 

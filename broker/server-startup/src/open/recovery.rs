@@ -13,11 +13,10 @@ use chronik_logic_data::wal::format::file_version_at;
 use chronik_node_config::Config;
 use chronik_store_disk::clock::SystemClock;
 use chronik_store_disk::directory::identity::DirIdentity;
+use chronik_store_disk::flow::admission::Admission;
 use chronik_store_disk::logs::{self, LogManager, ReplayMemory};
 use chronik_store_disk::partition::disk::Disk;
-use chronik_store_disk::partition::disk::admission::Admission;
 use chronik_store_disk::partition::disk::observer::DataObserver;
-use chronik_store_disk::partition::disk::profiles::ProfileTable;
 use chronik_store_disk::wal::{WalOptions, Workers};
 use tokio::sync::watch;
 
@@ -101,16 +100,14 @@ impl Startup<'_> {
         failure: watch::Sender<Option<String>>,
     ) -> Result<(Arc<LogManager>, u64)> {
         let &Startup { config, metrics, wal_setup, .. } = self;
-        // A WAL profile is a topic's rule for when its records are written, and when they are acknowledged.
-        let profiles = Arc::new(ProfileTable::new(metrics.storage.clone()));
-        for (name, definition) in metadata.image().wal_profiles() {
-            profiles.define(name, definition);
-        }
-
         // Records that wait for the WAL keep the memory of their requests, so they may take only half of that memory. The
         // other half is for the requests that arrive meanwhile.
         let queue = Admission::new(QUEUE_RECORDS, config.request_memory_bytes as u64 / 2);
-        let observer = Arc::new(DataObserver::new(profiles, queue, metrics.storage.wal("data"), failure));
+        let observer = Arc::new(DataObserver::new(queue, metrics.storage.clone(), failure));
+        // A WAL profile is a topic's rule for when its records are written, and when they are acknowledged.
+        for (name, definition) in metadata.image().wal_profiles() {
+            observer.flow.profiles.define(name, definition);
+        }
 
         let files =
             usize::try_from(config.wal_size_bytes / config.wal_file_bytes.max(1)).unwrap_or(WAL_FILES_MIN);
@@ -124,7 +121,7 @@ impl Startup<'_> {
             engine: wal_setup.engine,
             mode: wal_setup.mode.clone(),
             other_modes: wal_setup.other_modes.clone(),
-            profiles: observer.profiles.definitions(),
+            profiles: observer.flow.profiles.definitions(),
             workers: Some(workers),
         };
 

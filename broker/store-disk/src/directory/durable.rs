@@ -5,11 +5,11 @@ use std::io::{self, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use chronik_logic_data::wal::pacing::Pressure;
+use chronik_logic_data::flow::pacing::Pressure;
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use rustix::io::Errno;
 
-use crate::wal::Pacer;
+use crate::flow::Pacer;
 use crate::wal::files::{remove_if_exists, sync_dir};
 use crate::wal::filesystem::overwrite_in_place;
 

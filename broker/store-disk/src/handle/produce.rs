@@ -4,13 +4,13 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use chronik_base_protocol::record_batch::BatchSummary;
+use chronik_logic_data::flow::profile::AckMode;
 use chronik_logic_data::log::Until;
 use chronik_logic_data::metadata::TopicConfig;
 use chronik_logic_data::simulated_bug;
-use chronik_logic_data::wal::profile::AckMode;
 
 use super::{Acks, Produced, Producing};
-use crate::partition::disk::fair_queue::{Reservation, Size};
+use crate::flow::fair_queue::{Reservation, Size};
 use crate::partition::{Partition, Settings};
 
 /// A validated batch on its way into a partition.

@@ -73,7 +73,7 @@ impl LogManager {
     ) -> Result<Arc<LogManager>, OpenError> {
         let manager = LogManager::open(broker_id, disk.clone(), recovered, image)?;
 
-        let metrics = &disk.profiles.metrics;
+        let metrics = &disk.metrics;
         let cleaner = |filter| {
             Cleaner::start(disk.clone(), manager.partitions.clone(), metrics.cleaner.clone(), filter)
         };
@@ -170,9 +170,10 @@ impl LogManager {
 
     fn settings(&self, topic: &TopicImage) -> Settings {
         let config = &topic.config;
-        let (profile, changed) = self.disk.profiles.define(&config.wal_profile_name, &config.wal_profile);
+        let (profile, changed) =
+            self.disk.flow.profiles.define(&config.wal_profile_name, &config.wal_profile);
         if changed {
-            self.disk.wal.set_profiles(self.disk.profiles.definitions());
+            self.disk.wal.set_profiles(self.disk.flow.profiles.definitions());
         }
         Settings { topic: config.clone(), profile }
     }
@@ -511,7 +512,7 @@ impl Logs for LogManager {
     }
 
     fn is_disk_saturated(&self) -> bool {
-        self.disk.saturation.is_saturated()
+        self.disk.flow.saturation.is_saturated()
     }
 
     fn refuses_produce(&self) -> Option<String> {

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, Weak};
 
 use chronik_base_protocol::ids::TopicId;
 use chronik_base_threads::lock;
-use chronik_logic_data::wal::quiet::RecentBytes;
+use chronik_logic_data::flow::quiet::RecentBytes;
 
 /// Records in one direction.
 #[derive(Debug, Default)]

@@ -12,12 +12,12 @@ use bytes::Bytes;
 use chronik_base_protocol::ids::{Offset, WalPosition};
 use chronik_base_protocol::record_batch::patch_base;
 use chronik_base_threads::{lock, wait_while};
+use chronik_logic_data::flow::bypass::Waiting;
 use chronik_logic_data::store::bypass_item::BypassItem;
-use chronik_logic_data::wal::bypass::Waiting;
 use chronik_logic_data::wal::format::{EntryKind, GroupBuffer, Item};
 
 use super::Partition;
-use super::disk::fair_queue::{Reservation, Size};
+use crate::flow::fair_queue::{Reservation, Size};
 use crate::segments::Limits;
 use crate::wal::{Entry, LoggedRun, WalClient};
 
@@ -63,7 +63,7 @@ struct ItemClient {
 
 impl WalClient for ItemClient {
     fn durable(self: Arc<Self>, run: LoggedRun) {
-        self.partition.disk.profiles.with(self.profile, |profile| {
+        self.partition.disk.flow.profiles.with(self.profile, |profile| {
             profile.metrics.appended_bytes.inc_by(self.records.len() as u64);
             profile.metrics.bypassed_bytes.inc_by(self.records.len() as u64);
         });
@@ -253,9 +253,9 @@ impl<'a> Bypass<'a> {
         let disk = &self.partition.disk;
         // The brake has let them pass for free.
         if run.is_from_leader {
-            disk.brake().charge_followers(run.body.len() as u64);
+            disk.flow.brake.charge_followers(run.body.len() as u64);
         } else {
-            disk.brake().charge_producers(run.body.len() as u64);
+            disk.flow.brake.charge_producers(run.body.len() as u64);
         }
         disk.wal.submit(run);
     }

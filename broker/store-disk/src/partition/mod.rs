@@ -39,7 +39,6 @@ pub use self::append::Appender;
 use self::append::Gate;
 pub use self::deletion::Deleter;
 use self::disk::Disk;
-use self::disk::profiles::ProfileEntry;
 pub use self::listeners::{ListenerId, Listeners};
 pub(crate) use self::on_disk::OnDisk;
 use self::on_disk::OnDiskLock;
@@ -48,6 +47,7 @@ use self::replica::Assignment;
 pub use self::results::{Accepted, Acknowledge, DeleteRefused, Refused};
 pub use self::status::{Footprint, Offsets, Status};
 use self::waiting::Waiter;
+use crate::flow::profiles::ProfileEntry;
 use crate::metrics::ReplicaTraffic;
 use crate::segments::Bookmarks;
 
@@ -107,7 +107,7 @@ impl Partition {
             me: me.clone(),
             id,
             topic,
-            traffic: ReplicaTraffic::new(disk.profiles.metrics.traffic.of(id.topic_id)),
+            traffic: ReplicaTraffic::new(disk.metrics.traffic.of(id.topic_id)),
             disk,
             settings: ArcSwap::from_pointee(settings),
             state: Mutex::new(state),

@@ -48,7 +48,7 @@ fn write_measured(partition: &Arc<Partition>, run: &LargeRun) -> Option<BypassIt
 
     let large_writes = disk.wal.large_writes();
     let others_wait =
-        disk.bypass_threads.is_contended() || partition.bypass().has_waiting() || disk.waiters.are_any();
+        disk.bypass_threads.is_contended() || partition.bypass().has_waiting() || disk.flow.waiters.are_any();
     if run.joined > 1 || others_wait {
         large_writes.count_contended(began.elapsed());
     }

@@ -4,8 +4,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use chronik_logic_data::feature_level::EARLY_ACKS_LEVEL;
+use chronik_logic_data::flow::pacing::Pressure;
 use chronik_logic_data::store::checkpoint::{Base, Checkpoint, CheckpointError};
-use chronik_logic_data::wal::pacing::Pressure;
 use thiserror::Error;
 
 use crate::directory::durable;

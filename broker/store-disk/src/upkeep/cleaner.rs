@@ -21,9 +21,9 @@ use chronik_base_threads::throttle::Throttle;
 use chronik_logic_data::compaction::{
     Cleaned, ClosedSegment, Hold, KeyOffsets, Pass, Plan, Policy, Transactions, groups, plan,
 };
+use chronik_logic_data::flow::pacing::Pressure;
 use chronik_logic_data::simulated_bug;
 use chronik_logic_data::store::checkpoint::SegmentState;
-use chronik_logic_data::wal::pacing::Pressure;
 
 use crate::metrics::CleanerMetrics;
 use crate::partition::disk::Disk;

@@ -14,8 +14,8 @@ use chronik_base_protocol::ids::{Offset, TopicIdPartition};
 use chronik_base_protocol::record_batch::latest_record_timestamp;
 use chronik_base_threads::priority::lower_priority;
 use chronik_base_threads::throttle::Throttle;
+use chronik_logic_data::flow::pacing::Pressure;
 use chronik_logic_data::scrub::{Plan, Policy, plan};
-use chronik_logic_data::wal::pacing::Pressure;
 
 use crate::metrics::ScrubMetrics;
 use crate::partition::disk::Disk;

@@ -15,19 +15,18 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use chronik_base_protocol::ids::WalPosition;
 use chronik_base_threads::priority::request_short_slices;
-use chronik_logic_data::wal::adaptive::{BUSY_WAIT_BYTES_MAX, Delay, FURTHER_GROUP_BYTES};
-use chronik_logic_data::wal::bypass::LARGE_GROUP_BYTES;
+use chronik_logic_data::flow::adaptive::{BUSY_WAIT_BYTES_MAX, Delay, FURTHER_GROUP_BYTES};
+use chronik_logic_data::flow::bypass::LARGE_GROUP_BYTES;
+use chronik_logic_data::flow::device_limit::DeviceLimit;
+use chronik_logic_data::flow::pacing::Pressure;
+use chronik_logic_data::flow::quiet::{Allowance, QuietWriter};
+use chronik_logic_data::flow::sizes::{GroupWritten, SizeEstimate};
 use chronik_logic_data::wal::commit::{ActiveFile, Done, DoneRun, GroupCommit, Step, Tally};
-use chronik_logic_data::wal::device_limit::DeviceLimit;
 use chronik_logic_data::wal::format::{FileHeader, VERSION_WITH_BYPASS};
-use chronik_logic_data::wal::pacing::Pressure;
-use chronik_logic_data::wal::quiet::{Allowance, QuietWriter};
-use chronik_logic_data::wal::sizes::{GroupWritten, SizeEstimate};
 
 use super::buffer::AlignedBuf;
 use super::engine::{Written, block_on};
 use super::inbox::{Control, Inbox, WakeFor};
-use super::mode::ModeChooser;
 use super::parker::Parker;
 use super::timer::Timer;
 use super::writer::{Finished, GroupWriter, OpenFile};
@@ -35,6 +34,7 @@ use super::{
     Entry, FlushMode, GroupStats, LoggedRun, Shared, WalClient, WalError, WalObserver, WalOptions, WriteMode,
     at, files, header_backups,
 };
+use crate::flow::mode::ModeChooser;
 
 type Commit = GroupCommit<Arc<dyn WalClient>, Written>;
 type DurableGroup = Done<Arc<dyn WalClient>, Written>;

@@ -7,12 +7,13 @@ use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
+use chronik_logic_data::flow::pacing::{Pressure, Rate};
 use chronik_logic_data::wal::format::{BLOCK, FileHeader, round_up};
-use chronik_logic_data::wal::pacing::{Pressure, Rate};
 
+use super::FlushMode;
 use super::buffer::AlignedBuf;
 use super::filesystem::overwrite_in_place;
-use super::{FlushMode, Pacer};
+use crate::flow::Pacer;
 
 /// The most zeros in one write.
 const ZEROS_BYTES: u64 = 1 << 20;

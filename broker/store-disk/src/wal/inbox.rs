@@ -4,8 +4,8 @@ use std::sync::{Mutex, MutexGuard};
 use std::time::Instant;
 
 use chronik_base_threads::lock;
+use chronik_logic_data::flow::profile::WalProfile;
 use chronik_logic_data::wal::format::EntryKind;
-use chronik_logic_data::wal::profile::WalProfile;
 use tokio::sync::Notify;
 
 use super::Entry;

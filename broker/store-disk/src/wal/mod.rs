@@ -11,16 +11,12 @@ pub mod files;
 pub mod filesystem;
 pub mod header_backups;
 pub mod inbox;
-mod large_writes;
 mod media;
-mod mode;
-pub mod pacer;
 mod parker;
 pub mod probe;
 pub mod progress;
 pub mod reader;
 mod timer;
-mod transfers;
 mod workers;
 mod writer;
 
@@ -36,24 +32,23 @@ use bytes::Bytes;
 pub use choice::EngineChoice;
 use chronik_base_protocol::ids::{DiskUuid, WalPosition};
 use chronik_base_threads::lock;
+use chronik_logic_data::flow::adaptive::Delay;
+use chronik_logic_data::flow::profile::WalProfile;
+use chronik_logic_data::flow::quiet::Allowance;
+use chronik_logic_data::flow::sizes::Sizes;
 use chronik_logic_data::simulated_bug;
-use chronik_logic_data::wal::adaptive::Delay;
 use chronik_logic_data::wal::commit::Tally;
 use chronik_logic_data::wal::format::{self, Item, VERSION_WITH_BYPASS};
 use chronik_logic_data::wal::headers::FileState;
 use chronik_logic_data::wal::pool::Pool;
-use chronik_logic_data::wal::profile::WalProfile;
-use chronik_logic_data::wal::quiet::Allowance;
 use chronik_logic_data::wal::recovery::{self, Event, PlantedBugs, Recovered, RecoveryError};
-use chronik_logic_data::wal::sizes::Sizes;
 pub use engine::Engine;
 pub use inbox::Inbox;
-pub use large_writes::LargeWrites;
 pub use media::DirMedia;
-pub use mode::{ChosenMode, FlushMode, WriteMode};
-pub use pacer::Pacer;
-pub use transfers::Transfer;
 pub use workers::Workers;
+
+pub use crate::flow::mode::{ChosenMode, FlushMode, WriteMode};
+use crate::flow::{LargeWrites, Pacer};
 
 pub type Entry = format::Entry<Arc<dyn WalClient>>;
 

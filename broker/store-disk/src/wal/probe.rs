@@ -6,13 +6,14 @@ use std::path::Path;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
+use chronik_logic_data::flow::pacing::Pressure;
+use chronik_logic_data::flow::tuning::Speed;
 use chronik_logic_data::wal::format::BLOCK;
-use chronik_logic_data::wal::pacing::Pressure;
-use chronik_logic_data::wal::tuning::Speed;
 
 use super::buffer::AlignedBuf;
 use super::engine::{Engine, GroupFile, block_on};
-use super::{FlushMode, Pacer, files};
+use super::{FlushMode, files};
+use crate::flow::Pacer;
 
 /// The time in microseconds to write and flush one block in each mode. This is a low quantile, since on a busy machine the
 /// higher ones mostly measure the wait for a CPU.

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use chronik_logic_data::balance;
 use chronik_logic_data::feature_level::{ADAPTIVE_HIGH_LEVEL, BALANCE_LEVEL};
+use chronik_logic_data::flow::profile::WEIGHT_FIELD;
 use chronik_logic_data::metadata::config::tier::{ALL_TOPICS, decides_retention};
-use chronik_logic_data::wal::profile::WEIGHT_FIELD;
 
 use super::tier::{self, restore};
 use crate::cluster::observed::facts::{Facts, PodFacts};
@@ -318,8 +318,8 @@ pub fn config_hash(config: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use chronik_logic_data::flow::profile::{self, WalProfile as Core};
     use chronik_logic_data::metadata::config::{BROKER_SETTINGS, Update};
-    use chronik_logic_data::wal::profile::{self, WalProfile as Core};
 
     use super::*;
     use crate::broker::admin::TierReport;

@@ -1,6 +1,6 @@
 //! Single decisions: for each observed state, the expected actions and status.
 
-use chronik_logic_data::wal::profile::built_in;
+use chronik_logic_data::flow::profile::built_in;
 use kube::Resource;
 
 use super::*;

@@ -139,7 +139,7 @@ impl Check {
                 "must be earliest, latest, or by_duration: and a duration such as PT1H30M",
             ),
             Check::WalProfileName => {
-                crate::wal::profile::check_name(value).map_err(|e| e.to_string())?;
+                crate::flow::profile::check_name(value).map_err(|e| e.to_string())?;
                 Ok(value.to_string())
             }
         }

@@ -11,12 +11,12 @@ use super::tier::{self, Tiering};
 use super::typed::{TopicValues, parse_entry};
 use super::{ConfigSource, LocalConfig};
 use crate::balance::LEADER_RACKS;
+use crate::flow::profile::{DEFAULT_PROFILE, WalProfile};
 use crate::internal_topics::{OFFSETS_TOPIC, SHARE_STATE_TOPIC, TRANSACTIONS_TOPIC};
 use crate::link::Filters;
 use crate::log::retention::Retention;
 use crate::metadata::image::{ConfigMap, MetadataImage, default_min_in_sync};
 use crate::metadata::record::ConfigResource;
-use crate::wal::profile::{DEFAULT_PROFILE, WalProfile};
 
 /// Whose clock sets a record's timestamp: the producer's or the broker's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use super::typed::{BalanceMode, Setting};
-use crate::wal::bypass::BypassMode;
+use crate::flow::bypass::BypassMode;
 
 pub const AUTO_CREATE_TOPICS_ENABLE: Setting<bool> = Setting::new("auto.create.topics.enable");
 pub const AUTO_LEADER_REBALANCE_ENABLE: Setting<bool> = Setting::new("auto.leader.rebalance.enable");

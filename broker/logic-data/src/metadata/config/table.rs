@@ -588,7 +588,7 @@ pub const BROKER_SETTINGS: [BrokerSetting; 143] = [
     BrokerSetting {
         name: "chronik.wal.profile",
         kind: ConfigKind::String,
-        default: crate::wal::profile::DEFAULT_PROFILE,
+        default: crate::flow::profile::DEFAULT_PROFILE,
         update: Update::Dynamic,
         check: Check::WalProfileName,
         doc: "The WAL profile of topics that do not set one.",

@@ -11,9 +11,9 @@ use chronik_base_protocol::ids::BrokerId;
 
 use super::table::{BrokerSetting, Check, broker_setting, topic_setting};
 use super::{ConfigSource, broker_value, broker_values, topic_fallbacks};
+use crate::flow::bypass::BypassMode;
 use crate::metadata::image::{ConfigMap, MetadataImage};
 use crate::metadata::record::ConfigResource;
-use crate::wal::bypass::BypassMode;
 
 /// A row of the table, whose values have the type `T`. See [`settings`](super::settings).
 pub struct Setting<T: ?Sized> {

@@ -8,9 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::table::broker_setting;
 use super::{ConfigEntry, ConfigError, ConfigKind, ConfigSource, ConfigSynonym};
+use crate::flow::profile::{self, DEFAULT_PROFILE, WEIGHT_FIELD, WalProfile};
 use crate::metadata::image::{ConfigMap, MetadataImage};
 use crate::metadata::record::{ConfigResource, MetadataRecord};
-use crate::wal::profile::{self, DEFAULT_PROFILE, WEIGHT_FIELD, WalProfile};
 
 /// The setting that selects the profile of a topic, or the default profile of a broker.
 pub const PROFILE_SETTING: &str = "chronik.wal.profile";

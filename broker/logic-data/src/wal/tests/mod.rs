@@ -9,8 +9,8 @@ use chronik_base_protocol::record_batch::BatchBuilder;
 use super::commit::{ActiveFile, Done, GroupCommit, Step};
 use super::format::{BLOCK, Entry, EntryKind, FILE_HEADER_LEN, FileHeader, PreviousFile};
 use super::headers::HeaderBackups;
-use super::profile::{PolicyKind, WalProfile, built_in};
 use super::recovery::{Event, Media, PlantedBugs, Recovered, RecoveryError, Row, Unreadable, recover};
+use crate::flow::profile::{PolicyKind, WalProfile, built_in};
 
 mod lost_files;
 

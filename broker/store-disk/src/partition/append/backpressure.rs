@@ -1,4 +1,4 @@
-//! Admission of a partition's batches: pauses for slow replicas, and its topic's turn at the [disk](crate::partition::disk::fair_queue).
+//! Admission of a partition's batches: pauses for slow replicas, and its topic's turn at the [disk](crate::flow::fair_queue).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,8 +6,8 @@ use std::time::Duration;
 use chronik_logic_data::internal_topics::INTERNAL_TOPICS;
 
 use super::Appender;
-use crate::partition::disk::fair_queue::{Reservation, Size};
-use crate::partition::disk::profiles::ProfileEntry;
+use crate::flow::fair_queue::{Reservation, Size};
+use crate::flow::profiles::ProfileEntry;
 
 /// How often a waiting producer checks whether it still has to wait for a replica.
 const PAUSE_STEP: Duration = Duration::from_millis(100);
@@ -36,7 +36,7 @@ impl Appender<'_> {
             .await
     }
 
-    /// Whether the partition's records go before those of busy topics (`logic-data/wal/quiet`). Those of internal topics always do.
+    /// Whether the partition's records go before those of busy topics (`logic-data/flow/quiet`). Those of internal topics always do.
     pub fn is_quiet(self) -> bool {
         self.partition.traffic.recent().is_quiet(self.partition.disk.wal.allowance()) || self.is_internal()
     }

@@ -10,8 +10,8 @@ use chronik_logic_data::log::{Appended, Replicated};
 use chronik_logic_data::wal::format::EntryKind;
 
 use super::{Appender, check_own};
+use crate::flow::fair_queue::Size;
 use crate::partition::State;
-use crate::partition::disk::fair_queue::Size;
 use crate::wal::Entry;
 
 /// Where batches come from that already have their offsets.
@@ -91,7 +91,8 @@ impl Appender<'_> {
         if !entry.is_from_leader {
             let disk = &self.partition.disk;
             let size = Size { records: u64::from(entry.records), bytes: entry.body.len() as u64 };
-            disk.profiles
+            disk.flow
+                .profiles
                 .with(entry.profile, |profile| disk.admitting().force_reserve(profile, size).submitted());
         }
         entry

@@ -22,7 +22,7 @@ pub(super) use self::internal::Source;
 use super::disk::free_space;
 use super::waiting::Confirmation;
 use super::{Accepted, Acknowledge, Partition, Refused, State, check_open};
-use crate::partition::disk::fair_queue::Size;
+use crate::flow::fair_queue::Size;
 use crate::wal::Entry;
 
 /// Appends batches to a partition, and finds room for them in the queues of the write-ahead log.

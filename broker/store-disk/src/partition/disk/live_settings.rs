@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
+use chronik_logic_data::flow::bypass::BypassMode;
 use chronik_logic_data::metadata::MetadataImage;
 use chronik_logic_data::metadata::config::settings;
 use chronik_logic_data::metadata::tier::SparedRecords;
 use chronik_logic_data::scrub;
-use chronik_logic_data::wal::bypass::BypassMode;
 
 /// Broker settings that can change while the broker runs.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,15 +1,10 @@
-//! The parts that all partitions share: the write-ahead log, the memory for the newest records, the queues of the WAL
-//! profiles, admission to them, the brake, and the tasks of the segment writer.
+//! The parts that all partitions share: the write-ahead log, the memory for the newest records, flow control, and the
+//! tasks of the segment writer.
 
-pub mod admission;
-pub mod brake;
 pub mod bypass_threads;
-pub(crate) mod fair_queue;
 pub(crate) mod free_space;
 pub mod live_settings;
 pub mod observer;
-pub mod profiles;
-pub mod saturation;
 mod tail_cache;
 pub mod trash;
 pub(crate) mod work;
@@ -24,17 +19,12 @@ use chronik_base_protocol::ids::Offset;
 use chronik_base_threads::throttle::StopSignal;
 use chronik_logic_data::clock::Now;
 use chronik_logic_data::feature_level::BYPASS_LEVEL;
-use chronik_logic_data::wal::bypass::{Conditions, QuietRuns, Waiting, bypasses};
+use chronik_logic_data::flow::bypass::{Conditions, QuietRuns, Waiting, bypasses};
 
-use self::admission::Admission;
-use self::brake::{BrakeState, Braking};
 use self::bypass_threads::BypassThreads;
-use self::fair_queue::{Admitting, Waiters};
 use self::free_space::FreeSpace;
 use self::live_settings::LiveSettings;
 use self::observer::DataObserver;
-use self::profiles::ProfileTable;
-use self::saturation::Saturation;
 use self::tail_cache::TailCache;
 use self::trash::Trash;
 use self::work::Work;
@@ -42,18 +32,18 @@ use super::read::threads::Readers;
 use super::repair::Repairs;
 use super::tier::Tier;
 use crate::clock::SystemClock;
+use crate::flow::Flow;
+use crate::flow::fair_queue::{Admitting, Destination};
+use crate::flow::profiles::ProfileEntry;
+use crate::metrics::StorageMetrics;
 use crate::partition::Partition;
 use crate::wal::Wal;
 
 /// The storage resources that all partitions of a broker share.
 pub struct Disk {
     pub wal: Wal,
-    pub profiles: Arc<ProfileTable>,
-    /// The queue shared by all profiles.
-    pub queue: Arc<Admission>,
-    pub(crate) waiters: Arc<Waiters>,
-    brake: BrakeState,
-    pub saturation: Saturation,
+    pub flow: Arc<Flow>,
+    pub(crate) metrics: Arc<StorageMetrics>,
     pub bypass_threads: BypassThreads,
     /// [`LiveSettings::bypass_bytes_min`], for the path of every batch.
     bypass_bytes_min: AtomicU64,
@@ -91,13 +81,11 @@ impl Disk {
         system_clock: Arc<SystemClock>,
     ) -> Disk {
         let space = FreeSpace::new(data_dir.clone(), wal_dir.clone(), reserve_bytes);
+        observer.flow.brake.log_grew(wal.delivered());
         Disk {
             wal,
-            profiles: observer.profiles.clone(),
-            queue: observer.queue.clone(),
-            waiters: observer.waiters.clone(),
-            brake: BrakeState::default(),
-            saturation: Saturation::new(observer.profiles.metrics.saturation.clone()),
+            flow: observer.flow.clone(),
+            metrics: observer.metrics.clone(),
             bypass_threads: BypassThreads::default(),
             bypass_bytes_min: AtomicU64::new(u64::MAX),
             bypassed_bytes: AtomicU64::new(0),
@@ -121,12 +109,8 @@ impl Disk {
         }
     }
 
-    pub(crate) fn admitting(self: &Arc<Disk>) -> Admitting<'_> {
-        Admitting { disk: self }
-    }
-
-    pub fn brake(&self) -> Braking<'_> {
-        Braking { disk: self }
+    pub(crate) fn admitting(&self) -> Admitting<'_> {
+        Admitting { flow: &self.flow, destination: self }
     }
 
     pub(crate) fn set_live(&self, live: LiveSettings) {
@@ -228,6 +212,16 @@ impl Disk {
     /// Registers a partition with data that is only in the write-ahead log.
     pub(crate) fn queue_for_writer(&self, partition: Arc<Partition>) {
         self.work.lock().unwritten.push(partition);
+    }
+}
+
+impl Destination for Disk {
+    fn refuses_produce(&self) -> bool {
+        self.space.refuses_produce().is_some()
+    }
+
+    fn bypasses(&self, bytes: u64, profile: &ProfileEntry) -> bool {
+        self.is_bypassed(bytes, || Waiting::Producers(profile.policy()))
     }
 }
 

@@ -2,15 +2,14 @@
 
 use std::sync::Arc;
 
-use chronik_logic_data::wal::adaptive::Delay;
-use chronik_logic_data::wal::sizes::Sizes;
+use chronik_logic_data::flow::adaptive::Delay;
+use chronik_logic_data::flow::sizes::Sizes;
 use tokio::sync::watch;
 
-use super::admission::Admission;
-use super::fair_queue::Waiters;
-use super::profiles::ProfileTable;
 use super::work::Work;
-use crate::metrics::WalMetrics;
+use crate::flow::Flow;
+use crate::flow::admission::Admission;
+use crate::metrics::{StorageMetrics, WalMetrics};
 use crate::wal::{GroupStats, WalObserver};
 
 /// At a high rate, records would leave the cache before the segment writer wakes up by itself.
@@ -18,26 +17,24 @@ const WAKE_WRITER_BYTES: u64 = 16 << 20;
 
 /// Observes the data WAL: releases room in the queues, and updates metrics.
 pub struct DataObserver {
-    pub profiles: Arc<ProfileTable>,
-    pub queue: Arc<Admission>,
-    pub(super) waiters: Arc<Waiters>,
-    pub(crate) work: Arc<Work>,
-    metrics: WalMetrics,
+    pub flow: Arc<Flow>,
+    pub(super) work: Arc<Work>,
+    pub(super) metrics: Arc<StorageMetrics>,
+    wal_metrics: WalMetrics,
     failure: watch::Sender<Option<String>>,
 }
 
 impl DataObserver {
+    /// `queue` is the one that all profiles share.
     pub fn new(
-        profiles: Arc<ProfileTable>,
         queue: Admission,
-        metrics: WalMetrics,
+        metrics: Arc<StorageMetrics>,
         failure: watch::Sender<Option<String>>,
     ) -> DataObserver {
         DataObserver {
-            profiles,
-            queue: Arc::new(queue),
-            waiters: Arc::default(),
+            flow: Arc::new(Flow::new(queue, metrics.clone())),
             work: Arc::default(),
+            wal_metrics: metrics.wal("data"),
             metrics,
             failure,
         }
@@ -46,13 +43,15 @@ impl DataObserver {
 
 impl WalObserver for DataObserver {
     fn group(&self, stats: &GroupStats<'_>) {
+        self.flow.brake.log_grew(stats.end);
+
         let mut records = 0;
         for tally in stats.tallies {
             records += tally.records;
             let queued_records = tally.records - tally.records_from_leaders;
             let queued_bytes = tally.bytes - tally.bytes_from_leaders;
-            self.queue.release(queued_records, queued_bytes);
-            self.profiles.with(tally.profile, |profile| {
+            self.flow.queue.release(queued_records, queued_bytes);
+            self.flow.profiles.with(tally.profile, |profile| {
                 profile.queue.release(queued_records, queued_bytes);
                 let metrics = &profile.metrics;
                 metrics.appended_records.inc_by(tally.records);
@@ -65,24 +64,24 @@ impl WalObserver for DataObserver {
                 metrics.queue_bytes.set(waiting_bytes as i64);
             });
         }
-        self.waiters.room_was_released();
+        self.flow.waiters.room_was_released();
 
         if stats.end.0 % WAKE_WRITER_BYTES < stats.bytes as u64 {
             self.work.request(|tasks| tasks.wal_has_grown = true);
         }
-        observe_group(&self.metrics, stats, records);
+        observe_group(&self.wal_metrics, stats, records);
     }
 
     fn resized(&self, sizes: Sizes) {
-        self.profiles.resize_queues(sizes);
+        self.flow.profiles.resize_queues(sizes);
     }
 
     fn has_waiters(&self) -> bool {
-        self.waiters.are_any()
+        self.flow.waiters.are_any()
     }
 
     fn pool_is_full(&self) {
-        let times = self.profiles.metrics.saturation.wal_full.inc() + 1;
+        let times = self.metrics.saturation.wal_full.inc() + 1;
         // Less and less often, since a small log may be full several times a second.
         if times.is_power_of_two() {
             tracing::warn!(

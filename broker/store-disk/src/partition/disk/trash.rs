@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use chronik_base_threads::throttle::StopSignal;
-use chronik_logic_data::wal::pacing::{PIECE_BYTES_MAX, PIECE_BYTES_MIN, Pressure};
+use chronik_logic_data::flow::pacing::{PIECE_BYTES_MAX, PIECE_BYTES_MIN, Pressure};
 
 use super::Disk;
 

@@ -7,9 +7,9 @@ use chronik_base_protocol::ids::{LeaderEpoch, Offset, WalPosition};
 use chronik_logic_data::log::{FirstBatch, PartitionLog, WalSpan};
 
 use super::{Check, MAX_ATTEMPTS, Source, plan};
+use crate::flow::Transfer;
 use crate::partition::{Partition, ReadBytes, ReadError, Rest};
 use crate::segments::{self, Cursor, KnownDamage, Selected, Selection};
-use crate::wal::Transfer;
 
 /// Limits the time of one read. A run may be a single record, and each takes a request to the device.
 const PIECES_MAX: usize = 1024;
@@ -177,7 +177,7 @@ impl<'a> DiskRead<'a> {
 
     fn begin_read(&self, bytes: u64) -> Transfer<'a> {
         let disk = &self.partition.disk;
-        disk.profiles.metrics.read_bytes.inc_by(bytes);
+        disk.metrics.read_bytes.inc_by(bytes);
         disk.wal.pacer().begin_read(bytes)
     }
 

@@ -206,7 +206,7 @@ mod tests {
         let partition = storage.partition(id).unwrap();
         // The offset of the latest record below `to`, and the batches that were read.
         let latest = |storage: &TestStorage, to| {
-            let read_bytes = &partition.disk.profiles.metrics.read_bytes;
+            let read_bytes = &partition.disk.metrics.read_bytes;
             let before = read_bytes.get();
             let found = storage.runtime.block_on(partition.time_search().latest_record(to)).unwrap();
             (found.unwrap().offset, (read_bytes.get() - before) / 20_000)

@@ -11,6 +11,7 @@ use chronik_base_clock::now_ms;
 use chronik_base_protocol::ids::{BrokerId, Offset};
 use chronik_base_protocol::record_batch::{Batches, Crc};
 use chronik_logic_data::feature_level::SAFE_DEFAULTS_LEVEL;
+use chronik_logic_data::flow::bypass::Waiting;
 use chronik_logic_data::internal_topics::INTERNAL_TOPICS;
 use chronik_logic_data::log::{Closed, Until};
 use chronik_logic_data::metadata::PartitionImage;
@@ -18,7 +19,6 @@ use chronik_logic_data::replication::{
     Answer, Fetch, FetchResult, FollowError, Follower, RestartReason, Step, Window,
 };
 use chronik_logic_data::simulated_bug;
-use chronik_logic_data::wal::bypass::Waiting;
 use chronik_logic_data::wal::format::EntryKind;
 
 use super::set_aside::may_have_lost_records;

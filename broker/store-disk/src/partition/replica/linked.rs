@@ -7,11 +7,11 @@ use chronik_base_protocol::record_batch::{Batches, Crc, EndMarker};
 use chronik_logic_data::link::with_epoch;
 use chronik_logic_data::log::{AppendError, Until};
 
+use crate::flow::Pacer;
+use crate::flow::fair_queue::Size;
 use crate::partition::append::{Source, check_writable};
-use crate::partition::disk::fair_queue::Size;
 use crate::partition::waiting::Confirmation;
 use crate::partition::{Partition, Refused, State};
-use crate::wal::Pacer;
 
 /// Larger responses of a link's source are split into entries of this size, so that other producers get their turn in between.
 const ENTRY_BYTES: usize = 1 << 20;

@@ -10,9 +10,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use chronik_base_protocol::ids::{LeaderEpoch, Offset};
+use chronik_logic_data::flow::pacing::Pressure;
 use chronik_logic_data::log::PartitionLog;
 use chronik_logic_data::metadata::PartitionImage;
-use chronik_logic_data::wal::pacing::Pressure;
 use tokio::task::spawn_blocking;
 
 use super::Role;

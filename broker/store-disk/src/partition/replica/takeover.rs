@@ -14,8 +14,8 @@ use chronik_logic_data::wal::format::EntryKind;
 
 use super::set_aside::save_whole;
 use super::{Assignment, answer};
+use crate::flow::fair_queue::Size;
 use crate::partition::append::Source;
-use crate::partition::disk::fair_queue::Size;
 use crate::partition::disk::free_space;
 use crate::partition::{Partition, State};
 

@@ -7,7 +7,7 @@ use chronik_logic_data::replication::{Answer, Fetch, FetchResult};
 use std::sync::atomic::Ordering;
 
 use super::*;
-use crate::partition::disk::fair_queue::Size;
+use crate::flow::fair_queue::Size;
 use crate::testing::{Obstacles, TestStorage};
 
 const LEADER: BrokerId = BrokerId(2);
@@ -143,7 +143,7 @@ fn records_for_other_brokers_do_not_wait_behind_producers() {
     let id = storage.create_topic("t");
     let partition = storage.partition(id).unwrap();
     let epoch = follow(&partition).leader_epoch;
-    partition.disk.queue.force(u64::MAX / 2, u64::MAX / 2);
+    partition.disk.flow.queue.force(u64::MAX / 2, u64::MAX / 2);
     assert!(
         partition
             .appender()
@@ -158,16 +158,16 @@ fn records_for_other_brokers_do_not_wait_behind_producers() {
         log_start: 0,
         held_from: None,
     };
-    let held = partition.disk.queue.held();
+    let held = partition.disk.flow.queue.held();
     assert_eq!(partition.follower().fetch_answered(Answer { to, found }), Ok(Appended::Records));
-    assert_eq!(partition.disk.queue.held(), held, "they take none of the producers' room");
+    assert_eq!(partition.disk.flow.queue.held(), held, "they take none of the producers' room");
     storage.settle();
     assert_eq!(
         partition.follower().next_fetch(LEADER, FetchedBy::CatchingUp).map(|next| next.flushed),
         Some(1)
     );
     storage.settle();
-    assert_eq!(partition.disk.queue.held(), held, "and release none");
+    assert_eq!(partition.disk.flow.queue.held(), held, "and release none");
 }
 
 #[test]

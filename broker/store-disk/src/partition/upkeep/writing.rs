@@ -8,9 +8,9 @@ use std::time::{Duration, Instant};
 
 use chronik_base_protocol::ids::{Offset, WalPosition};
 use chronik_base_threads::lock;
+use chronik_logic_data::flow::brake::Unwritten;
 use chronik_logic_data::log::{LogError, ProducerStateMap, Run, WalSpan};
 use chronik_logic_data::store::bypass_item::BypassItem;
-use chronik_logic_data::wal::brake::Unwritten;
 
 use crate::partition::Partition;
 use crate::partition::on_disk::Unlogged;

@@ -72,7 +72,7 @@ fn fetch_from(
     while next < offsets.end {
         check_running(partition)?;
         let batches = ask(source, partition, next..offsets.end)?.batches.0;
-        partition.disk.profiles.metrics.scrub.repair_bytes.inc_by(batches.len() as u64);
+        partition.disk.metrics.scrub.repair_bytes.inc_by(batches.len() as u64);
 
         let asked_from = next;
         for (header, range) in Batches::new(&batches, Crc::Check).map_while(Result::ok) {

@@ -48,7 +48,7 @@ pub async fn run(disk: Arc<Disk>, partitions: Arc<PartitionMap>) {
 
 /// Tries to repair those of the `due` partitions that need it, and takes stock of the remaining damage. Blocks.
 fn repair_due(disk: &Disk, partitions: &PartitionMap, mut due: Vec<Arc<Partition>>) {
-    let metrics = &disk.profiles.metrics.scrub;
+    let metrics = &disk.metrics.scrub;
     due.retain(|partition| !partition.integrity().is_healthy());
     for partition in &due {
         attempt(partition, metrics);
@@ -122,7 +122,7 @@ fn repair(partition: &Partition, metrics: &ScrubMetrics) -> io::Result<()> {
 
 /// Repairs one closed segment of a fenced partition, whose other damage has to stay where it is.
 pub(super) fn repair_fenced(partition: &Partition, base: Offset) -> io::Result<()> {
-    let metrics = &partition.disk.profiles.metrics.scrub;
+    let metrics = &partition.disk.metrics.scrub;
     verify_segment(partition, base, metrics, &mut |_| check_running(partition))?;
 
     let _claim = partition.segment_files().claim().ok_or_else(|| io::Error::other("its files are in use"))?;

@@ -5,8 +5,8 @@ use std::io::{self, Write};
 use std::path::PathBuf;
 
 use chronik_base_protocol::record_batch::{BatchHeader, latest_timestamp};
+use chronik_logic_data::flow::pacing::Pressure;
 use chronik_logic_data::store::checkpoint::SegmentState;
-use chronik_logic_data::wal::pacing::Pressure;
 
 use super::check_running;
 use crate::partition::Partition;

@@ -1,8 +1,8 @@
-//! Keeps the brake (`logic-data/wal/brake`) up to date with the writer's backlog, and uses quiet times to add WAL files.
+//! Keeps the brake (`logic-data/flow/brake`) up to date with the writer's backlog, and uses quiet times to add WAL files.
 
 use std::time::{Duration, Instant};
 
-use chronik_logic_data::wal::brake::Unwritten;
+use chronik_logic_data::flow::brake::Unwritten;
 
 use super::SegmentWriter;
 
@@ -15,8 +15,8 @@ impl SegmentWriter {
         if self.planner.is_plan_due() {
             self.planner.plan(self.backlog());
         }
-        self.disk.brake().set(self.planner.brake());
-        self.disk.saturation.judge(Instant::now());
+        self.disk.flow.brake.set(self.planner.brake());
+        self.disk.flow.saturation.judge(Instant::now());
     }
 
     /// Leaves out the partitions that cannot be written: slower producers would not help them.

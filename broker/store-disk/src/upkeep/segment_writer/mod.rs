@@ -25,8 +25,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use chronik_base_protocol::ids::{PartitionSet, WalPosition};
-use chronik_logic_data::wal::brake::Planner;
-use chronik_logic_data::wal::pacing::{Pressure, copy_lag};
+use chronik_logic_data::flow::brake::Planner;
+use chronik_logic_data::flow::pacing::{Pressure, copy_lag};
 
 pub(crate) use self::checkpointing::CheckpointKind;
 use self::helpers::Helpers;
@@ -278,7 +278,7 @@ impl SegmentWriter {
     fn pause_after_error(&mut self, e: &io::Error) {
         if is_disk_full(e) {
             // Producers are refused, and followers have to go on with what is left.
-            self.disk.brake().set(None);
+            self.disk.flow.brake.set(None);
             return std::thread::sleep(RETRY_AFTER_ERROR);
         }
 

@@ -1,5 +1,5 @@
 //! Writes partitions in turns of a few megabytes, always those with the oldest records first. The age of these records says
-//! how far the writer is behind, and so how much it yields to the write-ahead log (`logic-data/wal/pacing`).
+//! how far the writer is behind, and so how much it yields to the write-ahead log (`logic-data/flow/pacing`).
 //!
 //! Under high pressure, turns overlap: the next one begins whenever one ends. So the device has work while a turn copies its
 //! records, or waits for the file system's journal.
@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use chronik_base_protocol::ids::WalPosition;
-use chronik_logic_data::wal::pacing::{Pressure, TURN_BYTES_MAX, overlapping_bytes, turn_bytes};
+use chronik_logic_data::flow::pacing::{Pressure, TURN_BYTES_MAX, overlapping_bytes, turn_bytes};
 
 use super::SegmentWriter;
 use super::read_back::ReadBack;

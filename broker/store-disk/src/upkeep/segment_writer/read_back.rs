@@ -7,8 +7,8 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use chronik_base_protocol::ids::WalPosition;
+use chronik_logic_data::flow::pacing::Pressure;
 use chronik_logic_data::log::WalSpan;
-use chronik_logic_data::wal::pacing::Pressure;
 
 use crate::partition::disk::Disk;
 
@@ -39,7 +39,7 @@ impl ReadBack {
                 read_back.pieces.push((piece.position, bytes));
             }
             read_back.end = WalPosition(end_of(piece));
-            disk.profiles.metrics.saturation.read_back_bytes.inc_by(u64::from(piece.len));
+            disk.metrics.saturation.read_back_bytes.inc_by(u64::from(piece.len));
             disk.wal.pacer().rest(started, pressure);
         }
         read_back

@@ -222,7 +222,7 @@ fn assert_has_single_records(storage: &TestStorage, ids: &[TopicIdPartition], ro
 }
 
 fn read_back_bytes(storage: &mut TestStorage) -> u64 {
-    storage.writer().disk.profiles.metrics.saturation.read_back_bytes.get()
+    storage.writer().disk.metrics.saturation.read_back_bytes.get()
 }
 
 /// The bytes that this thread has read from files, and in how many calls.

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use chronik_logic_data::feature_level::INTEGRITY_LEVEL;
+use chronik_logic_data::flow::pacing::Pressure;
 use chronik_logic_data::simulated_bug;
-use chronik_logic_data::wal::pacing::Pressure;
 
 use super::read_back::ReadBack;
 use super::writing::{SegmentWrite, UnreadableWal};

@@ -109,7 +109,7 @@ impl<'a> SegmentWrite<'a> {
             return reader.verify_span(run.span, bytes).map_err(unreadable);
         }
 
-        self.partition.disk.profiles.metrics.saturation.read_back_bytes.inc_by(u64::from(run.span.len));
+        self.partition.disk.metrics.saturation.read_back_bytes.inc_by(u64::from(run.span.len));
         let read = reader.read_span(run.span).map_err(unreadable)?;
         let position = run.span.position;
         read.ok_or_else(|| {

@@ -4,8 +4,8 @@ use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, RwLock, RwLockReadGuard};
 
 use chronik_base_threads::{lock, read_lock, write_lock};
-use chronik_logic_data::wal::profile::{PolicyKind, WalProfile};
-use chronik_logic_data::wal::sizes::{MARGIN_BYTES_MIN, Sizes};
+use chronik_logic_data::flow::profile::{PolicyKind, WalProfile};
+use chronik_logic_data::flow::sizes::{MARGIN_BYTES_MIN, Sizes};
 
 use super::admission::Admission;
 use crate::metrics::{ProfileMetrics, StorageMetrics};
@@ -69,11 +69,11 @@ pub struct ProfileTable {
     /// [`Sizes::due_bytes`] and [`Sizes::margin_bytes`], to be read without a lock.
     due_bytes_max: AtomicU64,
     margin_bytes: AtomicU64,
-    pub(crate) metrics: Arc<StorageMetrics>,
+    metrics: Arc<StorageMetrics>,
 }
 
 impl ProfileTable {
-    pub fn new(metrics: Arc<StorageMetrics>) -> ProfileTable {
+    pub(super) fn new(metrics: Arc<StorageMetrics>) -> ProfileTable {
         ProfileTable {
             defined: RwLock::default(),
             sizes: Mutex::default(),

@@ -6,7 +6,7 @@ use chronik_rig::level::{self, Level};
 use proptest::prelude::*;
 
 use super::*;
-use crate::wal::pacing::{copy_lag, turn_bytes};
+use crate::flow::pacing::{copy_lag, turn_bytes};
 
 const WINDOW: u64 = 128 << 20;
 /// The model advances by the time in which the disk could write this much.

@@ -1,11 +1,11 @@
-//! Measures the large writes of a disk: the log's large groups, and the runs that bypass it (`logic-data/wal/bypass`).
+//! Measures the large writes of a disk: the log's large groups, and the runs that bypass it (`logic-data/flow/bypass`).
 
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use chronik_base_threads::lock;
-use chronik_logic_data::wal::bypass::Load;
-use chronik_logic_data::wal::sizes::Bypassed;
+use chronik_logic_data::flow::bypass::Load;
+use chronik_logic_data::flow::sizes::Bypassed;
 
 pub struct LargeWrites {
     origin: Instant,
@@ -42,7 +42,7 @@ impl LargeWrites {
         bypassed.write_us = bypassed.write_us.max(took.as_micros() as u64);
     }
 
-    pub(super) fn take_bypassed(&self) -> Bypassed {
+    pub(crate) fn take_bypassed(&self) -> Bypassed {
         std::mem::take(&mut lock(&self.bypassed))
     }
 }

@@ -147,7 +147,7 @@ impl SizeEstimate {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::wal::profile::built_in;
+    use crate::flow::profile::built_in;
 
     /// Writes a small group, and then groups as large as allowed, one at a time. Returns the last sizes, and the time of the last group.
     fn saturate(estimate: &mut SizeEstimate, bytes_per_second: f64, latency_us: u64) -> (Sizes, u64) {

@@ -7,9 +7,9 @@ use bytes::Bytes;
 use chronik_base_protocol::ids::{LeaderEpoch, TopicIdPartition, WalPosition};
 
 use super::*;
+use crate::flow::profile::{PolicyKind, WalProfile, built_in};
 use crate::wal::commit::{ActiveFile, GroupCommit, Step};
 use crate::wal::format::{Entry, EntryKind};
-use crate::wal::profile::{PolicyKind, WalProfile, built_in};
 
 struct Log {
     commit: GroupCommit<u64, Vec<u8>>,

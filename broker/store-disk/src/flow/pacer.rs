@@ -1,4 +1,4 @@
-//! The pacer of all background I/O beside one write-ahead log, by the rules of `logic-data/wal/pacing` and `logic-data/wal/device_limit`.
+//! The pacer of all background I/O beside one write-ahead log, by the rules of `logic-data/flow/pacing` and `logic-data/flow/device_limit`.
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use chronik_base_threads::lock;
-use chronik_logic_data::wal::device_limit::DeviceLimit;
-use chronik_logic_data::wal::pacing::{PAUSE_MAX, Pressure, Rate, usual_flush_us};
+use chronik_logic_data::flow::device_limit::DeviceLimit;
+use chronik_logic_data::flow::pacing::{PAUSE_MAX, Pressure, Rate, usual_flush_us};
 
 use super::transfers::{Transfer, Transfers};
 
@@ -67,7 +67,7 @@ impl Pacer {
     }
 
     /// Records the duration of a group's flush, and the device limit that applies for the next `quiet_for_us`. Only the WAL thread calls this.
-    pub(super) fn flushed(&self, flush_us: u64, device_limit: u64, quiet_for_us: u64) {
+    pub(crate) fn flushed(&self, flush_us: u64, device_limit: u64, quiet_for_us: u64) {
         let now_us = self.now_us();
         self.flush_us
             .store(usual_flush_us(self.flush_us.load(Ordering::Relaxed), flush_us), Ordering::Relaxed);
@@ -76,7 +76,7 @@ impl Pacer {
         self.quiet_until_us.store(now_us + quiet_for_us, Ordering::Release);
     }
 
-    pub(super) fn take_held_back(&self) -> bool {
+    pub(crate) fn take_held_back(&self) -> bool {
         self.has_held_back.swap(false, Ordering::Relaxed)
     }
 
@@ -207,7 +207,7 @@ impl Write for PacedWriter<'_> {
 
 #[cfg(test)]
 mod tests {
-    use chronik_logic_data::wal::pacing::PIECE_BYTES_MIN;
+    use chronik_logic_data::flow::pacing::PIECE_BYTES_MIN;
 
     use super::*;
 

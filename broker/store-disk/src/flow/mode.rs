@@ -1,10 +1,10 @@
-//! How groups are written, and how a running log chooses that (`logic-data/wal/tuning`).
+//! How groups are written, and how a running log chooses that (`logic-data/flow/tuning`).
 
 use std::fmt;
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
-use chronik_logic_data::wal::tuning::{Speed, SpeedEstimate, Tuner};
+use chronik_logic_data::flow::tuning::{Speed, SpeedEstimate, Tuner};
 
 /// How a group is made durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,7 +59,7 @@ impl ChosenMode {
 }
 
 /// Chooses among the modes that the configuration allows, and publishes its choice.
-pub(super) struct ModeChooser {
+pub(crate) struct ModeChooser {
     chosen: Arc<ArcSwap<ChosenMode>>,
     allowed: Vec<WriteMode>,
     speed: SpeedEstimate,

@@ -1,18 +1,18 @@
-//! Slows producers and followers down to the rate of the segment writer, by the rules of `logic-data/wal/brake`.
+//! Slows producers and followers down to the rate of the segment writer, by the rules of `logic-data/flow/brake`.
 //!
 //! They wait before their records get into the write-ahead log. So its queue stays short, and offset commits, markers and
 //! deletions pass at once.
 
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use chronik_base_protocol::ids::WalPosition;
 use chronik_base_threads::lock;
+use chronik_logic_data::flow::brake::{Account, Accounts, Brake, Debt, RateLimit};
 use chronik_logic_data::replication::Window;
-use chronik_logic_data::wal::brake::{Account, Accounts, Brake, Debt, RateLimit};
 
-use super::Disk;
-use super::saturation::Bottleneck;
+use super::saturation::{Bottleneck, Saturation};
 
 /// How often a waiting producer or follower checks whether the limit has risen.
 pub(super) const PAUSE_MAX: Duration = Duration::from_millis(20);
@@ -27,71 +27,64 @@ struct Metered {
     is_fixed: bool,
 }
 
-/// The part of a [`Disk`] that [`Braking`] works on.
-pub(super) struct BrakeState {
-    /// [`Brake::from`]. Before that position, admission only reads this.
+/// The brake of a disk.
+pub struct Braking {
+    /// [`Brake::from`], and the end of the log. While that is earlier, admission reads only these.
     from: AtomicU64,
+    log_end: AtomicU64,
     metered: Mutex<Metered>,
     origin: Instant,
+    saturation: Arc<Saturation>,
 }
 
-impl Default for BrakeState {
-    fn default() -> BrakeState {
-        BrakeState { from: AtomicU64::new(u64::MAX), metered: Mutex::default(), origin: Instant::now() }
+impl Braking {
+    pub(super) fn new(saturation: Arc<Saturation>) -> Braking {
+        let [from, log_end] = [u64::MAX, 0].map(AtomicU64::new);
+        Braking { from, log_end, metered: Mutex::default(), origin: Instant::now(), saturation }
     }
-}
 
-/// The brake of a disk.
-#[derive(Clone, Copy)]
-pub struct Braking<'a> {
-    pub(super) disk: &'a Disk,
-}
-
-impl Braking<'_> {
     /// Replaces the brake. With `None`, admission is free.
-    pub fn set(self, brake: Option<Brake>) {
-        let state = &self.disk.brake;
-        let mut metered = lock(&state.metered);
+    pub fn set(&self, brake: Option<Brake>) {
+        let mut metered = lock(&self.metered);
         if !metered.is_fixed {
             metered.limit = brake.map(|brake| brake.limit);
-            state.from.store(brake.map_or(u64::MAX, |brake| brake.from.0), Ordering::Relaxed);
+            self.from.store(brake.map_or(u64::MAX, |brake| brake.from.0), Ordering::Relaxed);
         }
     }
 
     /// Brakes to this many bytes per second, or not at all, whatever the segment writer does.
     #[cfg(any(test, feature = "testing"))]
-    pub fn fix_at(self, bytes_per_second: Option<f64>) {
-        let state = &self.disk.brake;
-        let mut metered = lock(&state.metered);
+    pub fn fix_at(&self, bytes_per_second: Option<f64>) {
+        let mut metered = lock(&self.metered);
         metered.is_fixed = true;
         metered.limit = bytes_per_second.map(RateLimit::constant);
-        state.from.store(0, Ordering::Relaxed);
+        self.from.store(0, Ordering::Relaxed);
+    }
+
+    /// The log is durable up to `end`.
+    pub(crate) fn log_grew(&self, end: WalPosition) {
+        self.log_end.fetch_max(end.0, Ordering::Relaxed);
     }
 
     #[inline]
-    fn is_free(self) -> bool {
-        self.disk.wal.delivered().0 < self.disk.brake.from.load(Ordering::Relaxed)
+    pub(super) fn is_free(&self) -> bool {
+        self.log_end.load(Ordering::Relaxed) < self.from.load(Ordering::Relaxed)
     }
 
     /// Calls `act` with the current balances. `None` while admission is free.
-    fn with_accounts<T>(self, act: impl FnOnce(&mut Accounts) -> Option<T>) -> Option<T> {
+    fn with_accounts<T>(&self, act: impl FnOnce(&mut Accounts) -> Option<T>) -> Option<T> {
         if self.is_free() {
             return None;
         }
-        let state = &self.disk.brake;
-        let mut metered = lock(&state.metered);
-        let bytes_per_second = metered.limit?.bytes_per_second(self.disk.wal.delivered());
-        metered.accounts.fill(bytes_per_second, state.origin.elapsed());
+        let mut metered = lock(&self.metered);
+        let bytes_per_second =
+            metered.limit?.bytes_per_second(WalPosition(self.log_end.load(Ordering::Relaxed)));
+        metered.accounts.fill(bytes_per_second, self.origin.elapsed());
         act(&mut metered.accounts)
     }
 
     /// Charges a producer's batch, or returns how long it has to wait for that. It may overdraw the account by `margin` bytes.
-    #[inline]
-    pub(super) fn charge_or_wait(self, bytes: u64, margin: u64) -> Option<Duration> {
-        // A batch that is about to be refused costs the disk nothing, and its producer should learn the reason at once.
-        if self.is_free() || self.disk.space.refuses_produce().is_some() {
-            return None;
-        }
+    pub(super) fn charge_or_wait(&self, bytes: u64, margin: u64) -> Option<Duration> {
         self.with_accounts(|accounts| {
             let wait = accounts.wait_with_margin(Account::Producers, margin);
             if wait.is_none() {
@@ -102,7 +95,7 @@ impl Braking<'_> {
     }
 
     /// Charges a batch that has been admitted without that.
-    pub(crate) fn charge_producers(self, bytes: u64) {
+    pub(crate) fn charge_producers(&self, bytes: u64) {
         self.with_accounts(|accounts| {
             accounts.charge(Account::Producers, bytes);
             Some(())
@@ -110,7 +103,7 @@ impl Braking<'_> {
     }
 
     /// Charges records that a follower has received. It pays for them by asking for the next ones later.
-    pub fn charge_followers(self, bytes: u64) -> Option<Debt> {
+    pub fn charge_followers(&self, bytes: u64) -> Option<Debt> {
         self.with_accounts(|accounts| {
             accounts.charge(Account::Followers, bytes);
             accounts.followers_debt()
@@ -118,13 +111,13 @@ impl Braking<'_> {
     }
 
     /// `None` if followers may ask for more.
-    pub fn followers_debt(self) -> Option<Debt> {
+    pub fn followers_debt(&self) -> Option<Debt> {
         self.with_accounts(|accounts| accounts.followers_debt())
     }
 
     /// Waits until a replica that catches up may write this much. It pays one part after each debt of the followers, so that
     /// those in sync keep their turns.
-    pub async fn admit_catching_up(self, mut bytes: u64) {
+    pub async fn admit_catching_up(&self, mut bytes: u64) {
         while bytes > 0 {
             let number = self.followers_debt().map(|debt| debt.number);
             while let Some(debt) = self.followers_debt().filter(|debt| Some(debt.number) == number) {
@@ -138,8 +131,8 @@ impl Braking<'_> {
     }
 
     /// Sleeps for a wait that the brake has asked for, or until it is time to ask again.
-    pub async fn pause(self, wait: Duration) {
-        let _counted = self.disk.saturation.begin_wait(Bottleneck::Segments);
+    pub async fn pause(&self, wait: Duration) {
+        let _counted = self.saturation.begin_wait(Bottleneck::Segments);
         tokio::time::sleep(wait.min(PAUSE_MAX)).await;
     }
 }
@@ -148,7 +141,7 @@ impl Braking<'_> {
 mod tests {
     use chronik_client::{BatchBuilder, NewRecord};
 
-    use crate::partition::disk::fair_queue::Size;
+    use crate::flow::fair_queue::Size;
     use crate::testing::TestStorage;
 
     #[test]
@@ -156,7 +149,7 @@ mod tests {
         let mut storage = TestStorage::new();
         let id = storage.create_topic("t");
         let partition = storage.partition(id).unwrap();
-        let (brake, profile) = (partition.disk.brake(), partition.settings().profile.clone());
+        let (brake, profile) = (&partition.disk.flow.brake, partition.settings().profile.clone());
         assert_eq!(
             [(); 2].map(|()| brake.charge_or_wait(1 << 40, 0)),
             [None; 2],
@@ -182,8 +175,10 @@ mod tests {
         let mut storage = TestStorage::new();
         let id = storage.create_topic("t");
         let disk = storage.partition(id).unwrap().disk.clone();
-        disk.brake().fix_at(Some(1e6));
-        let is_admitted = |bytes| disk.brake().charge_or_wait(bytes, 0).is_none();
+        disk.flow.brake.fix_at(Some(1e6));
+        let profile = storage.partition(id).unwrap().settings().profile.clone();
+        let is_admitted =
+            |bytes| disk.admitting().try_reserve(&profile, Size { records: 1, bytes }).is_some();
         assert!(is_admitted(1 << 40) && !is_admitted(1));
 
         disk.fill(true);

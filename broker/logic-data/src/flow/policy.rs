@@ -97,7 +97,7 @@ pub fn policy_of(profile: &WalProfile) -> Box<dyn GroupPolicy> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::wal::profile::built_in;
+    use crate::flow::profile::built_in;
 
     fn due(kind: PolicyKind, arrived_us: u64, load: Load) -> u64 {
         let profile = WalProfile { policy: kind, max_delay_us: 100_000, ..built_in()["high"].0.clone() };

@@ -2,10 +2,11 @@ use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
 
 use chronik_base_protocol::ids::Uuid;
-use chronik_logic_data::wal::profile::{AckMode, WalProfile, built_in};
-use chronik_logic_data::wal::sizes::{GroupWritten, SizeEstimate};
+use chronik_logic_data::flow::profile::{AckMode, WalProfile, built_in};
+use chronik_logic_data::flow::sizes::{GroupWritten, SizeEstimate};
 
 use super::*;
+use crate::partition::disk::Disk;
 use crate::testing::TestStorage;
 
 const MIB: u64 = 1 << 20;
@@ -31,12 +32,12 @@ impl Rig {
             device_limit: None,
             bypassed: Default::default(),
         };
-        disk.profiles.resize_queues(SizeEstimate::default().written(group, 1).unwrap());
+        disk.flow.profiles.resize_queues(SizeEstimate::default().written(group, 1).unwrap());
         Rig { storage, disk }
     }
 
     fn profile(&self, name: &str) -> Arc<ProfileEntry> {
-        self.disk.profiles.define(name, &built_in()[name].0).0
+        self.disk.flow.profiles.define(name, &built_in()[name].0).0
     }
 
     fn reserve(
@@ -80,8 +81,8 @@ fn a_quiet_topic_passes_a_busy_one_that_waits_for_the_device() {
 
     drop(held);
     drop(rig.storage.runtime.block_on(next));
-    assert_eq!((high.queue.held(), rig.disk.queue.held()), ((0, 0), (0, 0)));
-    assert!(rig.disk.profiles.metrics.saturation.waited_for_wal.get() > 0.0);
+    assert_eq!((high.queue.held(), rig.disk.flow.queue.held()), ((0, 0), (0, 0)));
+    assert!(rig.disk.metrics.saturation.waited_for_wal.get() > 0.0);
 }
 
 #[test]
@@ -89,7 +90,7 @@ fn a_quiet_topic_passes_a_busy_one_that_waits_at_the_brake() {
     let rig = Rig::new();
     let high = rig.profile("high");
     drop(rig.saturate(&high));
-    rig.disk.brake().fix_at(Some(1.0));
+    rig.disk.flow.brake.fix_at(Some(1.0));
     drop(rig.poll(&mut rig.reserve(1, false, &high, 1, MIB)).unwrap());
 
     let mut braked = rig.reserve(1, false, &high, 1, MIB);
@@ -97,9 +98,9 @@ fn a_quiet_topic_passes_a_busy_one_that_waits_at_the_brake() {
     assert_eq!(high.queue.held(), (0, 0), "whoever waits holds no room");
     assert!(rig.poll(&mut rig.reserve(2, true, &high, 1, 300)).is_some());
 
-    rig.disk.brake().fix_at(Some(1e9));
+    rig.disk.flow.brake.fix_at(Some(1e9));
     drop(rig.storage.runtime.block_on(braked));
-    assert!(rig.disk.profiles.metrics.saturation.waited_for_segments.get() > 0.0);
+    assert!(rig.disk.metrics.saturation.waited_for_segments.get() > 0.0);
 }
 
 #[test]
@@ -108,7 +109,7 @@ fn profiles_share_the_device_beyond_the_slack_of_early_acknowledgements() {
     let is_admitted =
         |profile: &ProfileEntry, bytes| rig.disk.admitting().try_reserve(profile, Size { records: 1, bytes });
     let definition = WalProfile { ack: AckMode::Buffered, ..built_in()["high"].0.clone() };
-    let buffered = rig.disk.profiles.define("buffered", &definition).0;
+    let buffered = rig.disk.flow.profiles.define("buffered", &definition).0;
 
     let _held = is_admitted(&rig.profile("high"), MIB).unwrap();
     assert!(is_admitted(&rig.profile("low"), 1).is_none());
@@ -146,5 +147,5 @@ fn a_cancelled_batch_keeps_no_room_and_another_one_admits_the_rest() {
     assert_eq!(high.queue.held(), (1, MIB));
     drop(cancelled_late);
     drop(rig.storage.runtime.block_on(last));
-    assert_eq!(rig.disk.queue.held(), (0, 0));
+    assert_eq!(rig.disk.flow.queue.held(), (0, 0));
 }

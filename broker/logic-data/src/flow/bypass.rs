@@ -104,7 +104,7 @@ impl Load {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::wal::profile::built_in;
+    use crate::flow::profile::built_in;
 
     #[test]
     fn the_profile_and_the_load_decide_for_large_runs() {

@@ -1,4 +1,4 @@
-//! Admits producers' batches to the write-ahead log: at once while nobody waits, and otherwise in the order of `logic-data/wal/fair_queue`.
+//! Admits producers' batches to the write-ahead log: at once while nobody waits, and otherwise in the order of `logic-data/flow/fair_queue`.
 //!
 //! A batch needs room in the queues of its profile and of the broker, a device that does not have enough to do already, and the
 //! consent of the brake. It holds none of these while it waits.
@@ -10,11 +10,10 @@ use std::time::Duration;
 use chronik_base_protocol::ids::TopicId;
 use chronik_base_protocol::record_batch::BatchSummary;
 use chronik_base_threads::lock;
-use chronik_logic_data::wal::bypass::Waiting;
-use chronik_logic_data::wal::fair_queue::{FairQueue, Standing, Waiter};
+use chronik_logic_data::flow::fair_queue::{FairQueue, Standing, Waiter};
 use tokio::sync::{Notify, oneshot};
 
-use super::Disk;
+use super::Flow;
 use super::brake::PAUSE_MAX;
 use super::profiles::ProfileEntry;
 use super::saturation::Bottleneck;
@@ -39,7 +38,7 @@ impl Size {
 /// Reserved room in the queues. It is released when this is dropped, or, after [`Reservation::submitted`], when the
 /// batch is durable.
 pub(crate) struct Reservation {
-    disk: Arc<Disk>,
+    flow: Arc<Flow>,
     profile: usize,
     /// `None` once it is submitted.
     size: Option<Size>,
@@ -55,9 +54,9 @@ impl Reservation {
 impl Drop for Reservation {
     fn drop(&mut self) {
         if let Some(Size { records, bytes }) = self.size {
-            self.disk.profiles.with(self.profile, |profile| profile.queue.release(records, bytes));
-            self.disk.queue.release(records, bytes);
-            self.disk.waiters.room_was_released();
+            self.flow.profiles.with(self.profile, |profile| profile.queue.release(records, bytes));
+            self.flow.queue.release(records, bytes);
+            self.flow.waiters.room_was_released();
         }
     }
 }
@@ -108,7 +107,7 @@ struct Awaited {
     is_device_busy: bool,
 }
 
-/// The part of a [`Disk`] that [`Admitting`] works on.
+/// The batches that wait for admission.
 #[derive(Default)]
 pub struct Waiters {
     queue: Mutex<FairQueue<Batch>>,
@@ -124,24 +123,32 @@ impl Waiters {
         self.has_waiters.load(Ordering::SeqCst)
     }
 
-    pub(super) fn room_was_released(&self) {
+    pub(crate) fn room_was_released(&self) {
         if self.are_any() {
             self.changed.notify_one();
         }
     }
 }
 
+/// What admission has to know about the disk behind it.
+pub(crate) trait Destination: Sync {
+    fn refuses_produce(&self) -> bool;
+    /// Whether a batch of this size and profile would bypass the write-ahead log now.
+    fn bypasses(&self, bytes: u64, profile: &ProfileEntry) -> bool;
+}
+
 /// The admission to a disk's write-ahead log.
 #[derive(Clone, Copy)]
 pub(crate) struct Admitting<'a> {
-    pub(super) disk: &'a Arc<Disk>,
+    pub flow: &'a Arc<Flow>,
+    pub destination: &'a dyn Destination,
 }
 
 impl Admitting<'_> {
     /// Reserves room for a batch, unless it has to wait, or others do.
     #[inline]
     pub fn try_reserve(self, profile: &ProfileEntry, size: Size) -> Option<Reservation> {
-        let is_free = !self.disk.waiters.has_waiters.load(Ordering::SeqCst);
+        let is_free = !self.flow.waiters.has_waiters.load(Ordering::SeqCst);
         (is_free && self.take_room(profile, size, 0).is_ok()).then(|| self.reservation(profile.index, size))
     }
 
@@ -153,7 +160,7 @@ impl Admitting<'_> {
         profile: Arc<ProfileEntry>,
         size: Size,
     ) -> Reservation {
-        let waiters = &self.disk.waiters;
+        let waiters = &self.flow.waiters;
         let (admitted, mut reservation) = oneshot::channel();
         let is_first_of_topic = {
             let mut queue = lock(&waiters.queue);
@@ -180,23 +187,23 @@ impl Admitting<'_> {
     /// for them, and their number is bounded by the requests that cause them.
     pub fn force_reserve(self, profile: &ProfileEntry, size: Size) -> Reservation {
         profile.queue.force(size.records, size.bytes);
-        self.disk.queue.force(size.records, size.bytes);
+        self.flow.queue.force(size.records, size.bytes);
         self.reservation(profile.index, size)
     }
 
     /// Stands for room that is taken already.
     pub fn reservation(self, profile: usize, size: Size) -> Reservation {
-        Reservation { disk: self.disk.clone(), profile, size: Some(size) }
+        Reservation { flow: self.flow.clone(), profile, size: Some(size) }
     }
 
     /// Admits batches whenever there may be room, once no other waiter does so.
     async fn serve_queue(self) -> std::convert::Infallible {
-        let waiters = &self.disk.waiters;
+        let waiters = &self.flow.waiters;
         let _serving = waiters.serving.lock().await;
         loop {
             let awaited = self.admit_from(&mut lock(&waiters.queue));
 
-            let count = |bottleneck| self.disk.saturation.begin_wait(bottleneck);
+            let count = |bottleneck| self.flow.saturation.begin_wait(bottleneck);
             let _for_segments = awaited.brake.map(|_| count(Bottleneck::Segments));
             let _for_wal = awaited.is_device_busy.then(|| count(Bottleneck::Wal));
             let limit = awaited.brake.map_or(CHECK_EVERY, |wait| wait.min(PAUSE_MAX));
@@ -207,7 +214,7 @@ impl Admitting<'_> {
 
     /// Admits all batches that can be, and returns what the others wait for.
     fn admit_from(self, queue: &mut FairQueue<Batch>) -> Awaited {
-        let has_waiters = &self.disk.waiters.has_waiters;
+        let has_waiters = &self.flow.waiters.has_waiters;
         has_waiters.store(true, Ordering::SeqCst);
         loop {
             let mut awaited = Awaited::default();
@@ -224,7 +231,7 @@ impl Admitting<'_> {
 
     /// Removes the next batch that has got its room (true), or whose request was cancelled (false).
     fn take_next(self, queue: &mut FairQueue<Batch>, awaited: &mut Awaited) -> Option<(Batch, bool)> {
-        let margin_bytes = self.disk.profiles.margin_bytes();
+        let margin_bytes = self.flow.profiles.margin_bytes();
         let mut has_room = false;
         let mut is_broker_queue_full = false;
         let batch = queue.pop(margin_bytes, |batch: &Batch, standing: Standing| {
@@ -255,8 +262,8 @@ impl Admitting<'_> {
         Size { records, bytes }: Size,
         margin: u64,
     ) -> Result<(), Obstacle> {
-        let disk = self.disk;
-        if !disk.profiles.is_device_ready_for(profile, disk.queue.held().1, margin) {
+        let flow = self.flow;
+        if !flow.profiles.is_device_ready_for(profile, flow.queue.held().1, margin) {
             return Err(Obstacle::Device);
         }
         if !profile.queue.try_admit(records, bytes) {
@@ -264,18 +271,27 @@ impl Admitting<'_> {
         }
 
         // The brake comes last, since what it has charged cannot be given back.
-        let obstacle = if disk.queue.try_admit(records, bytes) {
-            // A batch that bypasses the log adds nothing to the segment writer's backlog. It only waits for the debts of others.
-            let is_bypassed = disk.is_bypassed(bytes, || Waiting::Producers(profile.policy()));
-            let charged_bytes = if is_bypassed { 0 } else { bytes };
-            let Some(wait) = disk.brake().charge_or_wait(charged_bytes, margin) else { return Ok(()) };
-            disk.queue.release(records, bytes);
+        let obstacle = if flow.queue.try_admit(records, bytes) {
+            let Some(wait) = self.charge_or_wait(profile, bytes, margin) else { return Ok(()) };
+            flow.queue.release(records, bytes);
             Obstacle::Brake(wait)
         } else {
             Obstacle::BrokerQueue
         };
         profile.queue.release(records, bytes);
         Err(obstacle)
+    }
+
+    /// Charges a batch at the brake, or returns how long it has to wait for that.
+    #[inline]
+    fn charge_or_wait(self, profile: &ProfileEntry, bytes: u64, margin: u64) -> Option<Duration> {
+        // A batch that is about to be refused costs the disk nothing, and its producer should learn the reason at once.
+        if self.flow.brake.is_free() || self.destination.refuses_produce() {
+            return None;
+        }
+        // A batch that bypasses the log adds nothing to the segment writer's backlog. It only waits for the debts of others.
+        let charged_bytes = if self.destination.bypasses(bytes, profile) { 0 } else { bytes };
+        self.flow.brake.charge_or_wait(charged_bytes, margin)
     }
 }
 
