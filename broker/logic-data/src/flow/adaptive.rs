@@ -10,32 +10,28 @@
 //!
 //! None of these applies to a lone producer with one batch in flight.
 
+use super::{SLOW_FLUSH_US, SMALL_GROUP_BYTES, WRITE_BYTES_MIN};
 use crate::simulated_bug;
 
 /// The processor time that a group costs, and so the most that an entry saves by joining another group.
 const GROUP_COST_US: u64 = 50;
-/// After this time, or with this size, the fixed cost is a small part of a group's work.
+/// After this time, the fixed cost is a small part of a group's work.
 const BUSY_WAIT_MAX_US: u64 = 1_000;
-pub const BUSY_WAIT_BYTES_MAX: u64 = 256 << 10;
-/// Flushes from this duration on count as slow. No producer sends again within half of a shorter one.
-const SLOW_FLUSH_US: u64 = 500;
 /// The pause before waiting for producers again after they did not send in time: they do not wait for their responses,
 /// or are far away.
 const RETRY_AFTER_US: u64 = 500_000;
 /// Flushes this slow show that a disk has few operations, or that it queues them because they are used up. On faster disks,
 /// saving them would cost much of the latency.
 const FEW_OPERATIONS_FLUSH_US: u64 = 2_000;
-/// From this size on, a group is worth an operation of its own while another one is in flight.
-pub const FURTHER_GROUP_BYTES: u64 = 128 << 10;
 
 /// Why the next group is not written yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Delay {
-    /// The wait ends when a worker runs out of work, or at [`BUSY_WAIT_BYTES_MAX`].
+    /// The wait ends when a worker runs out of work, or at [`WRITE_BYTES_MIN`].
     BusyWorkers,
     /// The wait ends when this many further entries have arrived.
     Producers { missing: u64 },
-    /// The wait ends when no group is in flight, or at [`FURTHER_GROUP_BYTES`].
+    /// The wait ends when no group is in flight, or at [`SMALL_GROUP_BYTES`].
     Operations,
 }
 
@@ -118,7 +114,7 @@ impl Adaptive {
     /// Until when the next group stays open, and why. `None` if it is due.
     pub fn delay(&self, queued: Queued, workers_are_busy: bool, now_us: u64) -> Option<(u64, Delay)> {
         simulated_bug!(NoAdaptiveDelay => return None);
-        if queued.may_save_operation && self.has_few_operations() && queued.bytes < FURTHER_GROUP_BYTES {
+        if queued.may_save_operation && self.has_few_operations() && queued.bytes < SMALL_GROUP_BYTES {
             return Some((u64::MAX, Delay::Operations));
         }
 
@@ -129,7 +125,7 @@ impl Adaptive {
 
         let others = queued.entries.max(self.last.entries).saturating_sub(1);
         let until_us = queued.oldest_us + (others * GROUP_COST_US).min(BUSY_WAIT_MAX_US);
-        (workers_are_busy && queued.bytes < BUSY_WAIT_BYTES_MAX && now_us < until_us)
+        (workers_are_busy && queued.bytes < WRITE_BYTES_MIN && now_us < until_us)
             .then_some((until_us, Delay::BusyWorkers))
     }
 

@@ -26,7 +26,8 @@ use std::time::Duration;
 use chronik_base_protocol::ids::WalPosition;
 
 pub use self::accounts::{Account, Accounts, Debt};
-use super::pacing::{Pressure, Rate};
+use super::estimates::Rate;
+use super::pacing::Pressure;
 use crate::simulated_bug;
 
 /// Syncing a segment takes a few operations, in which a disk could write about this many bytes.

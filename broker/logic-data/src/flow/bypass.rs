@@ -1,20 +1,17 @@
 //! Which runs *bypass* the write-ahead log: their bytes go straight to their segment, and the log gets only an item that names
 //! them. That halves the bytes on the disk, and costs a second flush. ADR 0020 has the reasons.
 
+use super::estimates::DiskEstimates;
 use super::profile::PolicyKind;
 use super::quiet::{Allowance, RecentBytes};
 use crate::simulated_bug;
 
-/// The load is the share of about this much time in which the device had large writes.
-const LOAD_PERIOD_US: f64 = 500_000.0;
-/// Written twice, this load takes more than half of the disk.
-const LOAD_HIGH: f64 = 0.3;
-/// Once the load is high, it stays so down to this share.
-const LOAD_LOW: f64 = 0.1;
-/// The load counts as high for this long after the last write that has found it so.
-const HIGH_FOR_US: u64 = 1_000_000;
-/// Smaller groups are limited by the time of a flush, not by the bandwidth.
-pub const LARGE_GROUP_BYTES: u64 = 128 << 10;
+/// Large writes that take this share of the time would take more than half of the disk if they were written twice.
+const SHARE_HIGH: f64 = 0.3;
+/// Once bandwidth is lacking, it stays so down to this share.
+const SHARE_LOW: f64 = 0.1;
+/// It counts as lacking for this long after the last write that has found it so.
+const LACKING_FOR_US: u64 = 1_000_000;
 
 /// `chronik.wal.bypass`
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,7 +27,7 @@ pub struct Conditions {
     pub mode: BypassMode,
     /// `chronik.wal.bypass.bytes`
     pub bytes_min: u64,
-    /// Whether the log shares its device with the segments, and the [load](Load) is high.
+    /// Whether the log shares its device with the segments, and the [switch](BypassSwitch) is on.
     pub lacks_bandwidth: bool,
 }
 
@@ -71,39 +68,28 @@ impl QuietRuns {
     }
 }
 
-/// Measures how well large writes use the device, whichever way they take. Times are in microseconds.
-///
-/// Only writes count that others have waited for. A lone producer keeps any device busy, and a second flush would only slow it down.
+/// Decides whether the disk lacks bandwidth, by the [share of its large writes](DiskEstimates::large_share).
 #[derive(Debug, Default)]
-pub struct Load {
-    share: f64,
-    counted_until_us: u64,
-    high_until_us: u64,
+pub struct BypassSwitch {
+    on_until_us: u64,
 }
 
-impl Load {
-    /// Counts a large write. Those that overlap count once.
-    pub fn wrote(&mut self, took_us: u64, now_us: u64) {
-        let elapsed_us = now_us.saturating_sub(self.counted_until_us);
-        let busy_us = took_us.min(elapsed_us);
-        let kept = |us: u64| (-(us as f64) / LOAD_PERIOD_US).exp();
-        self.share = self.share * kept(elapsed_us) + (1.0 - kept(busy_us));
-        self.counted_until_us += elapsed_us;
-
-        if self.share >= if self.is_high(now_us) { LOAD_LOW } else { LOAD_HIGH } {
-            self.high_until_us = now_us + HIGH_FOR_US;
+impl BypassSwitch {
+    /// To be called after each write. Returns until when bandwidth counts as lacking.
+    pub fn follow(&mut self, disk: &DiskEstimates, now_us: u64) -> u64 {
+        simulated_bug!(NoBypassSwitch => return 0);
+        let share_min = if now_us < self.on_until_us { SHARE_LOW } else { SHARE_HIGH };
+        if disk.large_share(now_us) >= share_min {
+            self.on_until_us = now_us + LACKING_FOR_US;
         }
-    }
-
-    pub fn is_high(&self, now_us: u64) -> bool {
-        simulated_bug!(NoBypassSwitch => return false);
-        now_us < self.high_until_us
+        self.on_until_us
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::flow::estimates::Write;
     use crate::flow::profile::built_in;
 
     #[test]
@@ -137,15 +123,20 @@ mod tests {
 
     #[test]
     fn a_load_near_the_threshold_does_not_flap() {
-        let (mut load, mut now_us) = (Load::default(), 0);
+        let (mut disk, mut switch, mut now_us) = (DiskEstimates::default(), BypassSwitch::default(), 0);
         // For three seconds, a write every 10 ms. Returns after how many of them the state has changed.
         let mut changes = |busy_percent: u64| {
             let mut changes = Vec::new();
             for write in 0..300 {
-                let was_high = load.is_high(now_us);
+                let was_on = now_us < switch.on_until_us;
                 now_us += 10_000;
-                load.wrote(busy_percent * 100, now_us);
-                changes.extend((load.is_high(now_us) != was_high).then_some(write));
+                disk.wrote_run(Write {
+                    bytes: 1 << 20,
+                    took_us: busy_percent * 100,
+                    ended_us: now_us,
+                    is_contended: true,
+                });
+                changes.extend(((now_us < switch.follow(&disk, now_us)) != was_on).then_some(write));
             }
             changes
         };
@@ -153,12 +144,5 @@ mod tests {
         assert!(matches!(changes(100)[..], [0..10]));
         assert!([25, 35, 15].into_iter().all(|percent| changes(percent).is_empty()));
         assert!(matches!(changes(2)[..], [100..200]));
-    }
-
-    #[test]
-    fn writes_that_overlap_count_once() {
-        let mut load = Load::default();
-        (0..100).for_each(|_| load.wrote(10_000, 1_000_000));
-        assert!(!load.is_high(1_000_000));
     }
 }

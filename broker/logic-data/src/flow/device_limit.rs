@@ -5,8 +5,11 @@
 //! shrinks while they take too long, and grows while it holds work back. Work that does not delay them, such as reads from the page
 //! cache or from another device, is therefore not limited for long.
 
-/// With less, the flushes of the pieces cost more than their bytes.
-const BYTES_MIN: u64 = 512 << 10;
+use super::WRITE_BYTES_MIN;
+use super::estimates::DiskEstimates;
+
+/// A group and a piece.
+const BYTES_MIN: u64 = 2 * WRITE_BYTES_MIN;
 const BYTES_MAX: u64 = 64 << 20;
 /// Three of four flushes should end within this time, or within a few of the device's fastest ones.
 const TARGET_US: u64 = 12_000;
@@ -17,13 +20,11 @@ const SERIAL_TARGET_US: u64 = 4_000;
 #[derive(Debug)]
 pub struct DeviceLimit {
     bytes: u64,
-    /// The fastest flush of about the last thousand. The usual time would grow with the limit, and the limit with it.
-    fastest_us: u64,
 }
 
 impl Default for DeviceLimit {
     fn default() -> DeviceLimit {
-        DeviceLimit { bytes: 2 * BYTES_MIN, fastest_us: u64::MAX / 2 }
+        DeviceLimit { bytes: 2 * BYTES_MIN }
     }
 }
 
@@ -33,10 +34,16 @@ impl DeviceLimit {
     }
 
     /// Counts a flush of the log. `has_held_back` tells whether any work has waited for the limit since the last one.
-    pub fn flushed(&mut self, flush_us: u64, max_in_flight: usize, has_held_back: bool) {
-        self.fastest_us = (self.fastest_us + self.fastest_us.div_ceil(1024)).min(flush_us);
+    pub fn flushed(
+        &mut self,
+        flush_us: u64,
+        disk: &DiskEstimates,
+        max_in_flight: usize,
+        has_held_back: bool,
+    ) {
         let target_us = if max_in_flight == 1 { SERIAL_TARGET_US } else { TARGET_US };
-        let target_us = target_us.max(TARGET_FLUSHES * self.fastest_us);
+        // The usual time would grow with the limit, and the limit with it.
+        let target_us = target_us.max(TARGET_FLUSHES * disk.fastest_flush_us());
 
         // Three steps down for one up settle where a quarter of the flushes are late.
         let step = self.bytes / 64;
@@ -53,12 +60,16 @@ impl DeviceLimit {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::flow::estimates::Write;
 
     /// The flush time in milliseconds after a while on a device that work keeps full. One flush in 100 finds it empty.
     fn settled_ms(limit: &mut DeviceLimit, bytes_per_us: u64, latency_us: u64) -> u64 {
         let flush_us = |limit: &DeviceLimit| latency_us + limit.bytes() / bytes_per_us;
+        let mut disk = DiskEstimates::default();
         for flush in 0..2_000 {
-            limit.flushed(if flush % 100 == 0 { latency_us } else { flush_us(limit) }, 4, true);
+            let took_us = if flush % 100 == 0 { latency_us } else { flush_us(limit) };
+            disk.wrote_group(Write { bytes: 4096, took_us, ended_us: 0, is_contended: true });
+            limit.flushed(took_us, &disk, 4, true);
         }
         (flush_us(limit) + 500) / 1000
     }
@@ -77,7 +88,7 @@ mod tests {
     #[test]
     fn an_idle_device_does_not_raise_it() {
         let mut limit = DeviceLimit::default();
-        (0..1000).for_each(|_| limit.flushed(100, 4, false));
+        (0..1000).for_each(|_| limit.flushed(100, &DiskEstimates::default(), 4, false));
         assert_eq!(limit.bytes(), DeviceLimit::default().bytes());
     }
 }

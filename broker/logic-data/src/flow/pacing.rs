@@ -6,13 +6,11 @@
 
 use std::time::Duration;
 
+use super::estimates::Rate;
+use super::{FLUSHES_PER_WRITE, WRITE_BYTES_MIN};
 use crate::simulated_bug;
 
-/// With smaller pieces, their flushes cost more than their bytes.
-pub const PIECE_BYTES_MIN: usize = 256 << 10;
 pub const PIECE_BYTES_MAX: usize = 4 << 20;
-/// A piece may take as long as this many flushes of the log.
-const FLUSHES_PER_PIECE: u32 = 4;
 /// Without pressure, background work takes a quarter of the time.
 const PAUSE_FACTOR: f64 = 3.0;
 /// A slow piece says little about the next.
@@ -66,8 +64,8 @@ impl Pressure {
     /// The size of the next piece.
     pub fn piece_bytes(self, rate: &Rate, flush_time: Duration) -> usize {
         simulated_bug!(NoPacer => return PIECE_BYTES_MAX);
-        let usual =
-            (rate.bytes_in(flush_time * FLUSHES_PER_PIECE) as usize).clamp(PIECE_BYTES_MIN, PIECE_BYTES_MAX);
+        let usual = (rate.bytes_in(flush_time * FLUSHES_PER_WRITE) as usize)
+            .clamp(WRITE_BYTES_MIN as usize, PIECE_BYTES_MAX);
         usual + ((PIECE_BYTES_MAX - usual) as f64 * self.excess().min(1.0).powi(2)) as usize
     }
 
@@ -75,7 +73,7 @@ impl Pressure {
     /// small pieces only cost syncs. So with a large cache, each of a thousand partitions then needs just one.
     pub fn piece_bytes_min(self, window: u64) -> usize {
         let share = if self.is_high() { window >> 10 } else { 0 };
-        share.clamp(PIECE_BYTES_MIN as u64, PIECE_BYTES_MAX as u64) as usize
+        share.clamp(WRITE_BYTES_MIN, PIECE_BYTES_MAX as u64) as usize
     }
 }
 
@@ -95,41 +93,6 @@ pub fn copy_lag(window: u64) -> u64 {
     window / 8 * 5
 }
 
-/// The rate of the last dozen pieces or so, without their pauses.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct Rate {
-    bytes: f64,
-    seconds: f64,
-}
-
-impl Rate {
-    pub fn add(&mut self, bytes: u64, took: Duration) {
-        const KEPT: f64 = 0.9;
-        self.bytes = self.bytes * KEPT + bytes as f64;
-        self.seconds = self.seconds * KEPT + took.as_secs_f64();
-    }
-
-    /// 0 before the first piece.
-    pub fn bytes_per_second(&self) -> f64 {
-        if self.seconds > 0.0 { self.bytes / self.seconds } else { 0.0 }
-    }
-
-    pub fn bytes_in(&self, time: Duration) -> u64 {
-        (self.bytes_per_second() * time.as_secs_f64()) as u64
-    }
-}
-
-/// Moves an estimate towards the time within which a quarter of all flushes end. A mean would grow with the flushes that pieces
-/// delay, and the pieces with it.
-pub fn usual_flush_us(estimate_us: u64, flush_us: u64) -> u64 {
-    let step = (estimate_us / 64).max(1);
-    match estimate_us {
-        0 => flush_us,
-        _ if flush_us > estimate_us => estimate_us + step,
-        _ => estimate_us.saturating_sub(3 * step).max(1),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -146,8 +109,8 @@ mod tests {
     #[test]
     fn only_a_large_cache_under_pressure_enlarges_the_smallest_piece() {
         assert_eq!(Pressure(0.5).piece_bytes_min(2 << 30), 2 << 20);
-        assert_eq!(Pressure(0.4).piece_bytes_min(2 << 30), PIECE_BYTES_MIN);
-        assert_eq!(Pressure::FULL.piece_bytes_min(128 << 20), PIECE_BYTES_MIN);
+        assert_eq!(Pressure(0.4).piece_bytes_min(2 << 30), WRITE_BYTES_MIN as usize);
+        assert_eq!(Pressure::FULL.piece_bytes_min(128 << 20), WRITE_BYTES_MIN as usize);
     }
 
     #[test]
@@ -155,19 +118,12 @@ mod tests {
         let piece =
             |pressure, mib_per_second, flush| Pressure(pressure).piece_bytes(&rate(mib_per_second), flush);
         assert_eq!(piece(0.0, 1000, MS / 4), MIB as usize);
-        assert_eq!(piece(0.5, 100, MS / 4), PIECE_BYTES_MIN);
+        assert_eq!(piece(0.5, 100, MS / 4), WRITE_BYTES_MIN as usize);
         assert_eq!(piece(0.0, 1000, 20 * MS), PIECE_BYTES_MAX);
         assert_eq!(piece(3.0, 100, MS / 4), PIECE_BYTES_MAX);
         assert_eq!(
             [0.0, 0.25, 0.5].map(|pressure| Pressure(pressure).pause(2 * MS)),
             [6 * MS, 3 * MS, Duration::ZERO]
         );
-    }
-
-    #[test]
-    fn flushes_that_pieces_delay_do_not_count_as_usual() {
-        let flushes = [200, 5_000, 210, 90_000].into_iter().cycle().take(1_000);
-        let usual = flushes.fold(90_000, usual_flush_us);
-        assert!((170..=240).contains(&usual), "{usual}");
     }
 }

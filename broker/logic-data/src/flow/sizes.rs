@@ -6,14 +6,13 @@
 
 use std::time::Duration;
 
-use super::pacing::{Rate, TURN_BYTES_MAX, TURN_TIME, usual_flush_us};
+use super::estimates::DiskEstimates;
+use super::pacing::{TURN_BYTES_MAX, TURN_TIME};
 use super::profile::{AckMode, PolicyKind, WalProfile};
+use super::{FLUSHES_PER_WRITE, WRITE_BYTES_MIN};
 
-/// With smaller groups, their flushes cost more than their bytes.
-const GROUP_BYTES_MIN: u64 = 256 << 10;
-/// A group may take as long as this many flushes of small groups, and always this long.
-const FLUSHES_PER_GROUP: u64 = 4;
-const GROUP_US_MIN: u64 = 10_000;
+/// A group may always take this long, however fast flushes are.
+const GROUP_TIME_MIN: Duration = Duration::from_millis(10);
 /// A queue holds the groups in flight, and this many more, so that the device is busy while producers refill it.
 const GROUPS_WAITING: u64 = 2;
 /// A policy that waits gathers one portion while the last one is written, and the rate may be out of date.
@@ -37,6 +36,43 @@ pub struct Sizes {
 }
 
 impl Sizes {
+    /// `device_limit` is in bytes, while a quiet topic is being written.
+    pub fn of(disk: &DiskEstimates, device_limit: Option<u64>, max_in_flight: usize) -> Sizes {
+        let rate = disk.rate();
+        let group_time =
+            (Duration::from_micros(disk.usual_flush_us()) * FLUSHES_PER_WRITE).max(GROUP_TIME_MIN);
+        // A busy device takes a group and a turn of the segment writer alternately. Much smaller groups would starve the log, and
+        // lower the rate that they are derived from.
+        let turn_bytes = rate.bytes_in(TURN_TIME).min(TURN_BYTES_MAX as u64 / 2);
+        let usual_bytes = rate.bytes_in(group_time).max(turn_bytes).max(WRITE_BYTES_MIN);
+
+        // The log has half of the device limit, in one group or in two.
+        let limited_bytes = device_limit.map_or(u64::MAX, |limit| limit / 2 / max_in_flight.min(2) as u64);
+        Sizes {
+            group_bytes: limited_bytes.clamp(WRITE_BYTES_MIN, usual_bytes),
+            is_limited: limited_bytes <= usual_bytes,
+            max_in_flight,
+            bytes_per_second: rate.bytes_per_second(),
+        }
+    }
+
+    /// Whether these differ enough from the sizes in use to replace them.
+    pub fn should_replace(&self, in_use: Option<Sizes>) -> bool {
+        crate::simulated_bug!(NoSizes => return false);
+        let Some(in_use) = in_use else { return true };
+        let ratios = [
+            self.group_bytes as f64 / in_use.group_bytes as f64,
+            self.bytes_per_second / in_use.bytes_per_second,
+        ];
+        (self.max_in_flight, self.is_limited) != (in_use.max_in_flight, in_use.is_limited)
+            || !ratios.iter().all(|ratio| (1.0 / CHANGE_FACTOR..CHANGE_FACTOR).contains(ratio))
+    }
+
+    /// Whether only the device limit keeps this many waiting bytes out of the next group.
+    pub fn is_held_back_by_limit(&self, waiting_bytes: u64) -> bool {
+        self.is_limited && waiting_bytes > self.group_bytes
+    }
+
     /// Entries of busy topics join a group only while less than this is in flight: one full group, but not two.
     pub fn in_flight_bytes(&self) -> u64 {
         if self.is_limited { self.group_bytes / 2 * 3 } else { u64::MAX }
@@ -69,105 +105,37 @@ impl Sizes {
     }
 }
 
-/// A group that has become durable.
-#[derive(Clone, Copy, Debug)]
-pub struct GroupWritten {
-    pub bytes: u64,
-    pub flush_us: u64,
-    pub at_us: u64,
-    /// The [device limit](super::device_limit) in bytes, while a quiet topic is being written.
-    pub device_limit: Option<u64>,
-    pub bypassed: Bypassed,
-}
-
-/// The runs that have [bypassed](super::bypass) the log since its last group. They show the device's rate when its groups are tiny.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct Bypassed {
-    pub bytes: u64,
-    /// The longest time that one of them has taken.
-    pub write_us: u64,
-}
-
-/// Derives the [`Sizes`] from the log's own writes.
-#[derive(Debug, Default)]
-pub struct SizeEstimate {
-    rate: Rate,
-    small_flush_us: u64,
-    last_written_us: u64,
-    sizes: Option<Sizes>,
-}
-
-impl SizeEstimate {
-    /// Whether only the device limit keeps this many waiting bytes out of the next group.
-    pub fn is_held_back_by_limit(&self, waiting_bytes: u64) -> bool {
-        self.sizes.is_some_and(|sizes| sizes.is_limited && waiting_bytes > sizes.group_bytes)
-    }
-
-    /// Returns the sizes if they have changed.
-    pub fn written(&mut self, group: GroupWritten, max_in_flight: usize) -> Option<Sizes> {
-        crate::simulated_bug!(NoSizes => return None);
-        // Groups that were in flight together have shared the device's time.
-        let since_last_us = group.at_us.saturating_sub(self.last_written_us);
-        let busy_us = (group.flush_us + group.bypassed.write_us).min(since_last_us);
-        self.last_written_us = self.last_written_us.max(group.at_us);
-        self.rate.add(group.bytes + group.bypassed.bytes, Duration::from_micros(busy_us));
-
-        // Large groups would raise the time of a flush, and the next groups with it. Any first guess is better than none.
-        if group.bytes <= GROUP_BYTES_MIN / 2 || self.small_flush_us == 0 {
-            self.small_flush_us = usual_flush_us(self.small_flush_us, group.flush_us);
-        }
-
-        let bytes_per_second = self.rate.bytes_per_second();
-        let group_time = Duration::from_micros((self.small_flush_us * FLUSHES_PER_GROUP).max(GROUP_US_MIN));
-        // A busy device takes a group and a turn of the segment writer alternately. Much smaller groups would starve the log, and
-        // lower the rate that they are derived from.
-        let turn_bytes = self.rate.bytes_in(TURN_TIME).min(TURN_BYTES_MAX as u64 / 2);
-        let usual_bytes = self.rate.bytes_in(group_time).max(turn_bytes).max(GROUP_BYTES_MIN);
-
-        // The log has half of the device limit, in one group or in two.
-        let limited_bytes =
-            group.device_limit.map_or(u64::MAX, |limit| limit / 2 / max_in_flight.min(2) as u64);
-        let group_bytes = limited_bytes.clamp(GROUP_BYTES_MIN, usual_bytes);
-        let is_limited = limited_bytes <= usual_bytes;
-
-        let is_close = |known: Sizes| {
-            let ratios =
-                [group_bytes as f64 / known.group_bytes as f64, bytes_per_second / known.bytes_per_second];
-            (known.max_in_flight, known.is_limited) == (max_in_flight, is_limited)
-                && ratios.iter().all(|ratio| (1.0 / CHANGE_FACTOR..CHANGE_FACTOR).contains(ratio))
-        };
-        if self.sizes.is_some_and(is_close) {
-            return None;
-        }
-        self.sizes = Some(Sizes { group_bytes, is_limited, max_in_flight, bytes_per_second });
-        self.sizes
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::flow::estimates::Write;
     use crate::flow::profile::built_in;
 
+    #[derive(Default)]
+    struct Log {
+        disk: DiskEstimates,
+        sizes: Option<Sizes>,
+        now_us: u64,
+    }
+
     /// Writes a small group, and then groups as large as allowed, one at a time. Returns the last sizes, and the time of the last group.
-    fn saturate(estimate: &mut SizeEstimate, bytes_per_second: f64, latency_us: u64) -> (Sizes, u64) {
-        let mut flush_us = 0;
+    fn saturate(log: &mut Log, bytes_per_second: f64, latency_us: u64) -> (Sizes, u64) {
+        let mut took_us = 0;
         for _ in 0..500 {
-            let bytes = estimate.sizes.map_or(4096, |sizes| sizes.group_bytes);
-            flush_us = latency_us + (bytes as f64 * 1e6 / bytes_per_second) as u64;
-            let at_us = estimate.last_written_us + flush_us;
-            estimate.written(
-                GroupWritten { bytes, flush_us, at_us, device_limit: None, bypassed: Bypassed::default() },
-                1,
-            );
+            let bytes = log.sizes.map_or(4096, |sizes| sizes.group_bytes);
+            took_us = latency_us + (bytes as f64 * 1e6 / bytes_per_second) as u64;
+            log.now_us += took_us;
+            log.disk.wrote_group(Write { bytes, took_us, ended_us: log.now_us, is_contended: true });
+            log.sizes =
+                Some(Sizes::of(&log.disk, None, 1)).filter(|new| new.should_replace(log.sizes)).or(log.sizes);
         }
-        (estimate.sizes.unwrap(), flush_us)
+        (log.sizes.unwrap(), took_us)
     }
 
     #[test]
     fn groups_keep_every_disk_busy_and_take_a_moment() {
         for (rate, latency_us) in [(10e6, 4_000), (25e6, 4_000), (125e6, 800), (200e6, 30_000), (3e9, 80)] {
-            let (sizes, flush_us) = saturate(&mut SizeEstimate::default(), rate, latency_us);
+            let (sizes, flush_us) = saturate(&mut Log::default(), rate, latency_us);
             assert!(2 * flush_us >= 5 * latency_us, "{rate}: {sizes:?} in {flush_us} us");
             assert!(flush_us <= (8 * latency_us).max(80_000), "{rate}: {sizes:?} in {flush_us} us");
         }
@@ -175,13 +143,13 @@ mod tests {
 
     #[test]
     fn the_sizes_follow_a_disk_that_slows_down_and_recovers() {
-        let mut estimate = SizeEstimate::default();
-        let mib = [3e9, 3e8, 3e9].map(|rate| saturate(&mut estimate, rate, 80).0.group_bytes >> 20);
+        let mut log = Log::default();
+        let mib = [3e9, 3e8, 3e9].map(|rate| saturate(&mut log, rate, 80).0.group_bytes >> 20);
         assert!(matches!(mib, [19..=43, 1..=6, 19..=43]), "{mib:?}");
 
         // These rates have groups of the same size.
         for rate in [90e6, 400e6] {
-            let known = saturate(&mut estimate, rate, 80).0.bytes_per_second;
+            let known = saturate(&mut log, rate, 80).0.bytes_per_second;
             assert!((0.6..=1.5).contains(&(known / rate)), "{known} for {rate}");
         }
     }
@@ -209,23 +177,9 @@ mod tests {
 
     #[test]
     fn groups_are_small_while_a_quiet_topic_is_being_written() {
-        let mut estimate = SizeEstimate::default();
-        let (usual, flush_us) = saturate(&mut estimate, 125e6, 800);
-        let mut next = |device_limit| {
-            let at_us = estimate.last_written_us + flush_us;
-            estimate
-                .written(
-                    GroupWritten {
-                        bytes: usual.group_bytes,
-                        flush_us,
-                        at_us,
-                        device_limit,
-                        bypassed: Bypassed::default(),
-                    },
-                    4,
-                )
-                .unwrap()
-        };
+        let mut log = Log::default();
+        saturate(&mut log, 125e6, 800);
+        let next = |device_limit| Sizes::of(&log.disk, device_limit, 4);
         let limited = next(Some(2 << 20));
         assert_eq!((limited.group_bytes, limited.in_flight_bytes()), (512 << 10, 768 << 10));
         assert!(matches!(next(None), Sizes { group_bytes: 4_000_000.., is_limited: false, .. }));

@@ -1,14 +1,10 @@
 //! Chooses how groups are written, by what the log measures while it runs.
 //!
-//! [`SpeedEstimate`] tells a fast disk from a slow one, which decides how many groups are in flight at first. From time
+//! The [speed](super::estimates::Speed) of the disk decides how many groups are in flight at first. From time
 //! to time a busy log then compares its current way of writing with another one ([`Tuner`]): it uses both in turns of
 //! some tens of milliseconds, and changes to the other one if that has written more in nearly every pair of turns. A
 //! worse way is abandoned after one or two pairs, so comparing costs less than a hundredth of the time while the disk
 //! keeps its speed.
-
-mod speed;
-
-pub use speed::{Speed, SpeedEstimate};
 
 use crate::simulated_bug;
 

@@ -20,7 +20,8 @@ use super::format::{
     Layout, round_up,
 };
 use super::queue::{Queue, Waiting};
-use crate::flow::adaptive::{Adaptive, Delay, FURTHER_GROUP_BYTES, Flushed, Queued};
+use crate::flow::SMALL_GROUP_BYTES;
+use crate::flow::adaptive::{Adaptive, Delay, Flushed, Queued};
 use crate::flow::policy::{GroupPolicy, Load, policy_of};
 use crate::flow::profile::{PolicyKind, WalProfile};
 
@@ -566,7 +567,7 @@ impl<C: Clone, B> GroupCommit<C, B> {
             let flush_us = done_us.saturating_sub(group.submitted_us);
             if !group.is_seal {
                 let entries = group.tallies.iter().map(|tally| tally.entries).sum();
-                let is_small = group.end.0 - group.position.0 < FURTHER_GROUP_BYTES;
+                let is_small = group.end.0 - group.position.0 < SMALL_GROUP_BYTES;
                 let is_saving = self.saves_operations && self.adaptive.has_few_operations();
                 let is_serial =
                     self.max_in_flight == 1 || (is_saving && is_small && self.in_flight.is_empty());

@@ -5,11 +5,12 @@
 pub mod admission;
 pub mod brake;
 pub(crate) mod fair_queue;
-mod large_writes;
+pub(crate) mod feedback;
 pub(crate) mod mode;
 mod pacer;
 pub mod profiles;
 pub mod saturation;
+mod signals;
 mod transfers;
 
 use std::sync::Arc;
@@ -17,10 +18,10 @@ use std::sync::Arc;
 use self::admission::Admission;
 use self::brake::Braking;
 use self::fair_queue::Waiters;
-pub use self::large_writes::LargeWrites;
 pub use self::pacer::Pacer;
 use self::profiles::ProfileTable;
 use self::saturation::Saturation;
+pub use self::signals::Signals;
 pub use self::transfers::Transfer;
 use crate::metrics::StorageMetrics;
 

@@ -4,7 +4,8 @@ use std::fmt;
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
-use chronik_logic_data::flow::tuning::{Speed, SpeedEstimate, Tuner};
+use chronik_logic_data::flow::estimates::Speed;
+use chronik_logic_data::flow::tuning::Tuner;
 
 /// How a group is made durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,7 +63,7 @@ impl ChosenMode {
 pub(crate) struct ModeChooser {
     chosen: Arc<ArcSwap<ChosenMode>>,
     allowed: Vec<WriteMode>,
-    speed: SpeedEstimate,
+    speed: Speed,
     tuner: Tuner<WriteMode>,
 }
 
@@ -74,7 +75,7 @@ impl ModeChooser {
             tuner: Tuner::new(mode, candidates(mode, &allowed)),
             chosen,
             allowed,
-            speed: SpeedEstimate::default(),
+            speed: Speed::default(),
         }
     }
 
@@ -83,11 +84,9 @@ impl ModeChooser {
         self.tuner.way()
     }
 
-    /// Counts a durable group. `is_contended` tells whether entries wait for each other's flushes.
-    pub fn flushed(&mut self, bytes: u64, flush_us: u64, is_contended: bool, now_us: u64) {
-        // After a pause, as with a profile that waits, even a fast disk flushes slowly.
-        let shows_speed = is_contended || Speed::of_flush(flush_us) == Speed::Fast;
-        if shows_speed && let Some(speed) = self.speed.flushed(bytes, flush_us, now_us) {
+    /// Counts a durable group, after which the disk has this `speed`. `is_contended` tells whether entries wait for each other's flushes.
+    pub fn flushed(&mut self, bytes: u64, speed: Speed, is_contended: bool, now_us: u64) {
+        if std::mem::replace(&mut self.speed, speed) != speed {
             let mode = WriteMode { in_flight: speed.in_flight(), ..self.chosen.load().mode };
             if self.allowed.contains(&mode) && mode != self.chosen.load().mode {
                 let reason = if speed == Speed::Fast { "flushes are fast" } else { "flushes are slow" };
@@ -121,24 +120,19 @@ mod tests {
 
     #[test]
     fn the_groups_in_flight_follow_the_disk_unless_they_are_configured() {
-        let after_each_second = |others: &[WriteMode], is_contended: bool| {
+        let after_each_second = |others: &[WriteMode]| {
             let mut chooser = ModeChooser::new(ChosenMode::new(FlushMode::Dsync, 1, "test"), others);
             let mut now_us = 0;
-            [100, 5_000, 100].map(|flush_us| {
+            [(Speed::Fast, 100), (Speed::Slow, 5_000), (Speed::Fast, 100)].map(|(speed, flush_us)| {
                 for _ in 0..1_000_000 / flush_us {
                     now_us += flush_us;
-                    chooser.flushed(4096, flush_us, is_contended, now_us);
+                    chooser.flushed(4096, speed, true, now_us);
                 }
                 assert_eq!(chooser.mode(), chooser.chosen.load().mode);
                 chooser.mode().in_flight
             })
         };
-        let deeper = [WriteMode { flush: FlushMode::Dsync, in_flight: 4 }];
-        assert_eq!(after_each_second(&deeper, true), [1, 4, 1]);
-        assert_eq!(after_each_second(&deeper, false), [1, 1, 1], "nobody waits for the slow flushes");
-        assert_eq!(
-            after_each_second(&[WriteMode { flush: FlushMode::Fdatasync, in_flight: 1 }], true),
-            [1, 1, 1]
-        );
+        assert_eq!(after_each_second(&[WriteMode { flush: FlushMode::Dsync, in_flight: 4 }]), [1, 4, 1]);
+        assert_eq!(after_each_second(&[WriteMode { flush: FlushMode::Fdatasync, in_flight: 1 }]), [1, 1, 1]);
     }
 }

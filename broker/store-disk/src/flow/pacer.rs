@@ -7,30 +7,24 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use chronik_base_threads::lock;
-use chronik_logic_data::flow::device_limit::DeviceLimit;
-use chronik_logic_data::flow::pacing::{PAUSE_MAX, Pressure, Rate, usual_flush_us};
+use chronik_logic_data::flow::estimates::Rate;
+use chronik_logic_data::flow::pacing::{PAUSE_MAX, Pressure};
 
+use super::signals::Signals;
 use super::transfers::{Transfer, Transfers};
 
 /// A log that has written nothing for this long needs no pauses.
-const IDLE_AFTER_US: u64 = 1_000_000;
+const IDLE_AFTER: Duration = Duration::from_secs(1);
 /// A run's journal entries and its item queue behind the bytes of other runs. If the device had all of them at once, all would
 /// end together, and it would be idle until their producers have sent more.
 const BYPASSING_PARTS: u64 = 3;
 
+#[derive(Default)]
 pub struct Pacer {
-    origin: Instant,
-    flush_us: AtomicU64,
-    /// When the log counts as idle, in microseconds after `origin`.
-    idle_at_us: AtomicU64,
+    pub signals: Signals,
     /// When the pauses for all pieces so far are over. Threads share it instead of taking turns with a lock, so that
     /// one whose disk hangs, or which has a low priority, holds up no other.
-    rested_at: Mutex<Instant>,
-    /// The device limit in bytes, and until when a quiet topic counts as being written.
-    device_limit: AtomicU64,
-    quiet_until_us: AtomicU64,
-    /// Whether the device limit has limited any work since the log last asked.
-    has_held_back: AtomicBool,
+    rested_at: Mutex<Option<Instant>>,
     reads: Transfers,
     /// Those of quiet topics have a limit of their own, and so do not wait for the others.
     busy_bypassing_writes: Transfers,
@@ -40,66 +34,23 @@ pub struct Pacer {
     foreground_until_us: AtomicU64,
 }
 
-impl Default for Pacer {
-    fn default() -> Pacer {
-        let origin = Instant::now();
-        let [flush_us, idle_at_us, quiet_until_us, foreground_until_us] = [0; 4].map(AtomicU64::new);
-        Pacer {
-            origin,
-            flush_us,
-            idle_at_us,
-            rested_at: Mutex::new(origin),
-            device_limit: AtomicU64::new(DeviceLimit::default().bytes()),
-            quiet_until_us,
-            has_held_back: AtomicBool::new(false),
-            reads: Transfers::default(),
-            busy_bypassing_writes: Transfers::default(),
-            quiet_bypassing_writes: Transfers::default(),
-            saw_foreground: AtomicBool::new(false),
-            foreground_until_us,
-        }
-    }
-}
-
 impl Pacer {
-    fn now_us(&self) -> u64 {
-        self.origin.elapsed().as_micros() as u64
-    }
-
-    /// Records the duration of a group's flush, and the device limit that applies for the next `quiet_for_us`. Only the WAL thread calls this.
-    pub(crate) fn flushed(&self, flush_us: u64, device_limit: u64, quiet_for_us: u64) {
-        let now_us = self.now_us();
-        self.flush_us
-            .store(usual_flush_us(self.flush_us.load(Ordering::Relaxed), flush_us), Ordering::Relaxed);
-        self.idle_at_us.store(now_us + IDLE_AFTER_US, Ordering::Relaxed);
-        self.device_limit.store(device_limit, Ordering::Relaxed);
-        self.quiet_until_us.store(now_us + quiet_for_us, Ordering::Release);
-    }
-
-    pub(crate) fn take_held_back(&self) -> bool {
-        self.has_held_back.swap(false, Ordering::Relaxed)
-    }
-
-    /// The bytes that one kind of work may give to the device at once; no limit unless a quiet topic is being written.
     fn device_limit(&self) -> u64 {
-        let has_quiet = self.now_us() < self.quiet_until_us.load(Ordering::Acquire);
-        if has_quiet { self.device_limit.load(Ordering::Relaxed) } else { u64::MAX }
+        self.signals.device_limit().unwrap_or(u64::MAX)
     }
 
     /// As much of the `wanted` bytes as the device limit allows.
     pub fn within_limit(&self, wanted: usize) -> usize {
         let limit = usize::try_from(self.device_limit()).unwrap_or(usize::MAX);
         if limit < wanted {
-            self.has_held_back.store(true, Ordering::Relaxed);
+            self.signals.note_held_back();
         }
         wanted.min(limit)
     }
 
     /// The size of the next piece of work that has this rate.
     pub fn piece_bytes(&self, rate: &Rate, pressure: Pressure) -> usize {
-        self.within_limit(
-            pressure.piece_bytes(rate, Duration::from_micros(self.flush_us.load(Ordering::Relaxed))),
-        )
+        self.within_limit(pressure.piece_bytes(rate, self.signals.usual_flush()))
     }
 
     /// Blocks until the device limit has room for a read of this size. The caller must hold no lock.
@@ -111,7 +62,7 @@ impl Pacer {
     pub fn begin_bypassing_write(&self, bytes: u64, is_quiet: bool) -> Transfer<'_> {
         let writes = if is_quiet { &self.quiet_bypassing_writes } else { &self.busy_bypassing_writes };
         self.begin(writes, bytes, |all_bytes| {
-            let part = (all_bytes / BYPASSING_PARTS).max(self.device_limit.load(Ordering::Relaxed));
+            let part = (all_bytes / BYPASSING_PARTS).max(self.signals.device_bytes());
             part.min(self.device_limit())
         })
     }
@@ -119,7 +70,7 @@ impl Pacer {
     fn begin<'a>(&self, transfers: &'a Transfers, bytes: u64, limit: impl Fn(u64) -> u64) -> Transfer<'a> {
         let (transfer, has_waited) = transfers.begin(bytes, limit);
         if has_waited {
-            self.has_held_back.store(true, Ordering::Relaxed);
+            self.signals.note_held_back();
         }
         transfer
     }
@@ -135,9 +86,9 @@ impl Pacer {
 
     /// Whether such records are being written. To be called often, since it also keeps the time of the last ones.
     pub fn has_foreground(&self) -> bool {
-        let now_us = self.now_us();
+        let now_us = self.signals.now_us();
         if self.saw_foreground.swap(false, Ordering::Relaxed) {
-            self.foreground_until_us.store(now_us + IDLE_AFTER_US, Ordering::Relaxed);
+            self.foreground_until_us.store(now_us + IDLE_AFTER.as_micros() as u64, Ordering::Relaxed);
         }
         now_us < self.foreground_until_us.load(Ordering::Relaxed)
     }
@@ -149,13 +100,13 @@ impl Pacer {
 
     /// The pause after a piece of work that has just ended, for a caller that must not block.
     pub fn pause_after(&self, worked: Duration, pressure: Pressure) -> Duration {
-        if pressure.is_high() || self.now_us() >= self.idle_at_us.load(Ordering::Relaxed) {
+        if pressure.is_high() || self.signals.since_last_group().is_none_or(|time| time >= IDLE_AFTER) {
             return Duration::ZERO;
         }
         let now = Instant::now();
         let mut rested_at = lock(&self.rested_at);
-        *rested_at = (now.max(*rested_at + worked) + pressure.pause(worked)).min(now + PAUSE_MAX);
-        rested_at.saturating_duration_since(now)
+        let ended = rested_at.map_or(now, |rested_at| now.max(rested_at + worked));
+        rested_at.insert((ended + pressure.pause(worked)).min(now + PAUSE_MAX)).saturating_duration_since(now)
     }
 
     /// Writes to `file` from its current position on. `pressure` is asked for each piece.
@@ -207,9 +158,23 @@ impl Write for PacedWriter<'_> {
 
 #[cfg(test)]
 mod tests {
-    use chronik_logic_data::flow::pacing::PIECE_BYTES_MIN;
+    use chronik_logic_data::flow::WRITE_BYTES_MIN;
 
     use super::*;
+    use crate::flow::signals::Readings;
+
+    const PIECE_BYTES_MIN: usize = WRITE_BYTES_MIN as usize;
+
+    /// As if the log had just written a group, and would do so for ever.
+    fn use_log(pacer: &Pacer, has_quiet_until_us: u64) {
+        let readings = Readings {
+            group_ended_us: u64::MAX,
+            usual_flush_us: 1_000,
+            device_limit: 1 << 20,
+            ..Readings::default()
+        };
+        pacer.signals.publish(Readings { has_quiet_until_us, ..readings });
+    }
 
     #[test]
     fn a_file_grows_by_pieces_and_is_whole_after_the_flush() {
@@ -226,34 +191,34 @@ mod tests {
     #[test]
     fn pieces_that_ran_together_pause_as_if_they_had_taken_turns() {
         let pacer = Pacer::default();
-        pacer.idle_at_us.store(u64::MAX, Ordering::Relaxed);
+        use_log(&pacer, 0);
         let worked = Duration::from_millis(10);
         pacer.pause_after(worked, Pressure::NONE);
-        let first = *pacer.rested_at.lock().unwrap();
+        let first = lock(&pacer.rested_at).unwrap();
         pacer.pause_after(worked, Pressure::NONE);
-        assert!(*pacer.rested_at.lock().unwrap() >= first + 4 * worked);
+        assert!(lock(&pacer.rested_at).unwrap() >= first + 4 * worked);
     }
 
     #[test]
     fn pieces_keep_to_the_device_limit_only_while_a_quiet_topic_is_being_written() {
         let pacer = Pacer::default();
-        let piece = |quiet_for_us| {
-            pacer.flushed(1_000, 1 << 20, quiet_for_us);
-            (pacer.piece_bytes(&Rate::default(), Pressure::FULL), pacer.take_held_back())
+        let piece = |has_quiet_until_us| {
+            use_log(&pacer, has_quiet_until_us);
+            (pacer.piece_bytes(&Rate::default(), Pressure::FULL), pacer.signals.take_held_back())
         };
-        assert_eq!([piece(3_600_000_000), piece(0)], [(1 << 20, true), (4 << 20, false)]);
+        assert_eq!([piece(u64::MAX), piece(0)], [(1 << 20, true), (4 << 20, false)]);
     }
 
     #[test]
     fn bypassing_writes_keep_to_the_device_limit_without_a_quiet_topic() {
         let pacer = Pacer::default();
-        pacer.flushed(1_000, 1 << 20, 0);
+        use_log(&pacer, 0);
         let _reads = [(); 2].map(|()| pacer.begin_read(1 << 20));
-        assert!(!pacer.take_held_back());
+        assert!(!pacer.signals.take_held_back());
         let _writes = [(); 2].map(|()| pacer.begin_bypassing_write(1 << 20, false));
-        assert!(pacer.take_held_back());
+        assert!(pacer.signals.take_held_back());
         let _quiet = pacer.begin_bypassing_write(1 << 20, true);
-        assert!(!pacer.take_held_back());
+        assert!(!pacer.signals.take_held_back());
     }
 
     #[test]
@@ -261,10 +226,10 @@ mod tests {
         let pacer = Pacer::default();
         let rests = |pressure| {
             pacer.rest(Instant::now(), pressure);
-            *pacer.rested_at.lock().unwrap() > pacer.origin
+            lock(&pacer.rested_at).is_some()
         };
         assert!(!rests(Pressure::NONE));
-        pacer.idle_at_us.store(u64::MAX, Ordering::Relaxed);
+        use_log(&pacer, 0);
         assert!(!rests(Pressure::FULL));
         assert!(rests(Pressure::NONE));
     }

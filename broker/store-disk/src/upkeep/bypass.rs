@@ -46,13 +46,9 @@ fn write_measured(partition: &Arc<Partition>, run: &LargeRun) -> Option<BypassIt
     let item = write_or_abandon(partition, &run.entry);
     drop(unfinished);
 
-    let large_writes = disk.wal.large_writes();
     let others_wait =
         disk.bypass_threads.is_contended() || partition.bypass().has_waiting() || disk.flow.waiters.are_any();
-    if run.joined > 1 || others_wait {
-        large_writes.count_contended(began.elapsed());
-    }
-    item.inspect(|_| large_writes.count_bypassed(bytes, began.elapsed()))
+    item.inspect(|_| disk.wal.signals().note_run(bytes, began.elapsed(), run.joined > 1 || others_wait))
 }
 
 fn write_or_abandon(partition: &Arc<Partition>, run: &Entry) -> Option<BypassItem> {

@@ -15,13 +15,11 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use chronik_base_protocol::ids::WalPosition;
 use chronik_base_threads::priority::request_short_slices;
-use chronik_logic_data::flow::adaptive::{BUSY_WAIT_BYTES_MAX, Delay, FURTHER_GROUP_BYTES};
-use chronik_logic_data::flow::bypass::LARGE_GROUP_BYTES;
-use chronik_logic_data::flow::device_limit::DeviceLimit;
+use chronik_logic_data::flow::adaptive::Delay;
+use chronik_logic_data::flow::estimates::Write;
 use chronik_logic_data::flow::pacing::Pressure;
-use chronik_logic_data::flow::quiet::{Allowance, QuietWriter};
-use chronik_logic_data::flow::sizes::{GroupWritten, SizeEstimate};
-use chronik_logic_data::wal::commit::{ActiveFile, Done, DoneRun, GroupCommit, Step, Tally};
+use chronik_logic_data::flow::{SMALL_GROUP_BYTES, WRITE_BYTES_MIN};
+use chronik_logic_data::wal::commit::{ActiveFile, Done, DoneRun, GroupCommit, Step};
 use chronik_logic_data::wal::format::{FileHeader, VERSION_WITH_BYPASS};
 
 use super::buffer::AlignedBuf;
@@ -34,6 +32,7 @@ use super::{
     Entry, FlushMode, GroupStats, LoggedRun, Shared, WalClient, WalError, WalObserver, WalOptions, WriteMode,
     at, files, header_backups,
 };
+use crate::flow::feedback::{Feedback, GroupWritten};
 use crate::flow::mode::ModeChooser;
 
 type Commit = GroupCommit<Arc<dyn WalClient>, Written>;
@@ -144,11 +143,7 @@ struct Committer {
     commit: Commit,
     writer: GroupWriter,
     modes: ModeChooser,
-    sizes: SizeEstimate,
-    quiet: QuietWriter,
-    device_limit: DeviceLimit,
-    /// The bytes of all runs that have bypassed the log since the start.
-    bypassed_bytes: u64,
+    feedback: Feedback,
     started: Instant,
     timer: Timer,
     parker: Parker,
@@ -183,12 +178,9 @@ impl Committer {
         Ok(Committer {
             writer: GroupWriter::new(file),
             modes: ModeChooser::new(options.mode.clone(), &options.other_modes),
-            sizes: SizeEstimate::default(),
-            quiet: QuietWriter::default(),
-            device_limit: DeviceLimit::default(),
-            bypassed_bytes: 0,
+            feedback: Feedback::default(),
             timer: Timer::new()?,
-            started: Instant::now(),
+            started: shared.pacer.signals.origin,
             parker: Parker::new(),
             preparing: Cell::new(false),
             prepare_after_us: 0,
@@ -262,7 +254,7 @@ impl Committer {
                 continue;
             }
             let arrived_us = arrived.saturating_duration_since(self.started).as_micros() as u64;
-            self.quiet.saw(entry.tp.topic_id, entry.is_quiet, arrived_us);
+            self.feedback.entry_arrived(entry.tp.topic_id, entry.is_quiet, arrived_us);
             self.commit.push(entry, arrived_us);
         }
     }
@@ -441,14 +433,14 @@ impl Committer {
     fn wake_for(&self, delay: Option<Delay>) -> WakeFor {
         match delay.zip(self.commit.adaptive_profile()) {
             Some((Delay::BusyWorkers, profile)) => {
-                let bytes = BUSY_WAIT_BYTES_MAX.saturating_sub(self.commit.waiting_bytes());
+                let bytes = WRITE_BYTES_MIN.saturating_sub(self.commit.waiting_bytes());
                 WakeFor::Enough { profile, entries: u64::MAX, bytes }
             }
             Some((Delay::Producers { missing }, profile)) => {
                 WakeFor::Enough { profile, entries: missing, bytes: u64::MAX }
             }
             Some((Delay::Operations, profile)) => {
-                let bytes = FURTHER_GROUP_BYTES.saturating_sub(self.commit.waiting_bytes());
+                let bytes = SMALL_GROUP_BYTES.saturating_sub(self.commit.waiting_bytes());
                 WakeFor::Enough { profile, entries: u64::MAX, bytes }
             }
             None => WakeFor::Any,
@@ -497,23 +489,18 @@ impl Committer {
     }
 
     fn deliver(&mut self, groups: impl Iterator<Item = DurableGroup>) {
-        for group in groups {
+        for mut group in groups {
             let delivered = self.shared.delivered.load(Ordering::Relaxed);
             assert!(group.position.0 == delivered, "groups must be delivered in order, without gaps");
 
             let len = (group.end.0 - group.position.0) as usize;
-            for run in group.runs {
+            for run in std::mem::take(&mut group.runs) {
                 let logged = logged(&run, &group.buf.bytes);
                 run.client.durable(logged);
             }
             self.shared.delivered.store(group.end.0, Ordering::Release);
-            let written = WalPosition(group.end.0 + self.bypassed_bytes);
-            self.shared.allowance.store(Allowance::at(written, group.written_us).0, Ordering::Relaxed);
 
-            if len as u64 >= LARGE_GROUP_BYTES {
-                self.count_large_group(&group.tallies, group.flush_us);
-            }
-            self.resize(len as u64, group.flush_us, group.written_us);
+            self.adapt_to(&group);
             self.observer.group(&GroupStats {
                 end: group.end,
                 bytes: len,
@@ -524,38 +511,38 @@ impl Committer {
                 delay: group.delay,
                 tallies: &group.tallies,
             });
-            if !group.is_seal {
-                let bytes = group.tallies.iter().map(|tally| tally.bytes).sum();
-                self.modes.flushed(bytes, group.flush_us, self.commit.is_contended(), self.now_us());
-            }
         }
     }
 
-    fn count_large_group(&self, tallies: &[Tally], flush_us: u64) {
-        let entries: u64 = tallies.iter().map(|tally| tally.entries).sum();
-        if entries > 1 || self.commit.waiting() + self.commit.in_flight() > 0 || self.observer.has_waiters() {
-            self.shared.large_writes.count_contended(Duration::from_micros(flush_us));
-        }
-    }
+    /// Adapts the limits of the device, of groups and of queues, and the way of writing, to what a group has shown.
+    fn adapt_to(&mut self, group: &DurableGroup) {
+        let bytes = group.end.0 - group.position.0;
+        // Entries that share a small group may have waited only for their policy.
+        let is_shared =
+            bytes > SMALL_GROUP_BYTES && group.tallies.iter().map(|tally| tally.entries).sum::<u64>() > 1;
+        let is_contended = is_shared || self.commit.is_contended() || self.observer.has_waiters();
+        let write = Write { bytes, took_us: group.flush_us, ended_us: group.written_us, is_contended };
 
-    /// Adapts the device limit, the pieces of background work, and the sizes of groups and queues to what a group has shown.
-    fn resize(&mut self, bytes: u64, flush_us: u64, at_us: u64) {
-        let pacer = &self.shared.pacer;
-        let max_in_flight = self.writer.file.max_in_flight();
-        let quiet_for_us = self.quiet.left_us(at_us);
-        let bypassed = self.shared.large_writes.take_bypassed();
-        if quiet_for_us > 0 || bypassed.bytes > 0 {
-            let has_backlog = self.sizes.is_held_back_by_limit(self.commit.waiting_bytes());
-            self.device_limit.flushed(flush_us, max_in_flight, pacer.take_held_back() || has_backlog);
-        }
-        pacer.flushed(flush_us, self.device_limit.bytes(), quiet_for_us);
-
-        let device_limit = (quiet_for_us > 0).then(|| self.device_limit.bytes());
-        self.bypassed_bytes += bypassed.bytes;
-        let group = GroupWritten { bytes, flush_us, at_us, device_limit, bypassed };
-        if let Some(sizes) = self.sizes.written(group, max_in_flight) {
+        let waiting_bytes = self.commit.waiting_bytes();
+        let written = GroupWritten {
+            write,
+            end: group.end,
+            waiting_bytes,
+            max_in_flight: self.writer.file.max_in_flight(),
+        };
+        if let Some(sizes) = self.feedback.group_written(written, &self.shared.pacer.signals) {
             self.commit.set_limits(sizes.group_bytes, sizes.in_flight_bytes());
             self.observer.resized(sizes);
+        }
+
+        if !group.is_seal {
+            let record_bytes = group.tallies.iter().map(|tally| tally.bytes).sum();
+            self.modes.flushed(
+                record_bytes,
+                self.feedback.disk.speed(),
+                self.commit.is_contended(),
+                self.now_us(),
+            );
         }
     }
 

@@ -7,7 +7,8 @@ use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
-use chronik_logic_data::flow::pacing::{Pressure, Rate};
+use chronik_logic_data::flow::estimates::Rate;
+use chronik_logic_data::flow::pacing::Pressure;
 use chronik_logic_data::wal::format::{BLOCK, FileHeader, round_up};
 
 use super::FlushMode;

@@ -34,7 +34,6 @@ use chronik_base_protocol::ids::{DiskUuid, WalPosition};
 use chronik_base_threads::lock;
 use chronik_logic_data::flow::adaptive::Delay;
 use chronik_logic_data::flow::profile::WalProfile;
-use chronik_logic_data::flow::quiet::Allowance;
 use chronik_logic_data::flow::sizes::Sizes;
 use chronik_logic_data::simulated_bug;
 use chronik_logic_data::wal::commit::Tally;
@@ -48,7 +47,7 @@ pub use media::DirMedia;
 pub use workers::Workers;
 
 pub use crate::flow::mode::{ChosenMode, FlushMode, WriteMode};
-use crate::flow::{LargeWrites, Pacer};
+use crate::flow::{Pacer, Signals};
 
 pub type Entry = format::Entry<Arc<dyn WalClient>>;
 
@@ -213,12 +212,10 @@ impl Recovering {
         let shared = Arc::new(Shared {
             pool: Mutex::new(pool),
             delivered: AtomicU64::new(recovered.end.0),
-            allowance: AtomicU64::new(0),
             cached: Arc::new(AtomicUsize::new(0)),
             failed: AtomicBool::new(false),
             progress: Default::default(),
             pacer: Pacer::default(),
-            large_writes: LargeWrites::default(),
             allows_bypass: AtomicBool::new(false),
             awaits_file: AtomicBool::new(false),
             open_for_reading: Mutex::default(),
@@ -285,14 +282,11 @@ pub struct Shared {
     pub pool: Mutex<Pool>,
     /// Everything before this position is durable, and its clients have been notified.
     delivered: AtomicU64,
-    /// The [`Allowance`] as of the last group.
-    allowance: AtomicU64,
     /// The total size of the group buffers that are still in use.
     pub cached: Arc<AtomicUsize>,
     failed: AtomicBool,
     progress: progress::Progress,
     pacer: Pacer,
-    large_writes: LargeWrites,
     /// Whether the file that is being written has [`VERSION_WITH_BYPASS`], as all later ones will.
     allows_bypass: AtomicBool,
     /// Whether the log cannot continue before another file is ready.
@@ -355,10 +349,6 @@ impl Wal {
     /// Whether `SegmentAppend` entries may be submitted.
     pub fn allows_bypass(&self) -> bool {
         self.shared.allows_bypass.load(Ordering::Acquire)
-    }
-
-    pub fn large_writes(&self) -> &LargeWrites {
-        &self.shared.large_writes
     }
 
     /// An empty buffer that counts in [`Wal::cached_bytes`], like that of a group.
@@ -431,12 +421,6 @@ impl Wal {
         WalPosition(self.shared.delivered.load(Ordering::Acquire))
     }
 
-    /// What a quiet topic could have written so far.
-    #[inline]
-    pub fn allowance(&self) -> Allowance {
-        Allowance(self.shared.allowance.load(Ordering::Relaxed))
-    }
-
     /// The number of files in use, and the maximum number of files.
     pub fn fill(&self) -> (usize, usize) {
         self.shared.pool().fill()
@@ -466,6 +450,11 @@ impl Wal {
 
     pub fn pacer(&self) -> &Pacer {
         &self.shared.pacer
+    }
+
+    #[inline]
+    pub fn signals(&self) -> &Signals {
+        &self.shared.pacer.signals
     }
 
     /// The total size of the group buffers that readers and caches still use.

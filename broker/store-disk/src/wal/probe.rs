@@ -6,8 +6,8 @@ use std::path::Path;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
+use chronik_logic_data::flow::estimates::Speed;
 use chronik_logic_data::flow::pacing::Pressure;
-use chronik_logic_data::flow::tuning::Speed;
 use chronik_logic_data::wal::format::BLOCK;
 
 use super::buffer::AlignedBuf;

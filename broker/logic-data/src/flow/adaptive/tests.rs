@@ -142,7 +142,7 @@ fn a_group_stays_open_while_the_workers_are_busy() {
     log.commit.set_workers_busy(false);
     assert_eq!(log.commit.poll(10, false), Step::Write);
     log.commit.set_workers_busy(true);
-    log.push(0, BUSY_WAIT_BYTES_MAX as usize);
+    log.push(0, WRITE_BYTES_MIN as usize);
     assert_eq!(log.commit.poll(10, false), Step::Write, "it is large enough");
 }
 
@@ -168,7 +168,7 @@ fn a_further_group_on_a_slow_disk_has_to_be_worth_its_operation() {
     let until_us = Some(log.now_us + 100_000);
     assert_eq!(log.commit.poll(log.now_us, false), Step::Wait { until_us }, "at most for max.delay.us");
     assert_eq!(log.commit.delay(), Some(Delay::Operations));
-    log.push(log.now_us, FURTHER_GROUP_BYTES as usize);
+    log.push(log.now_us, SMALL_GROUP_BYTES as usize);
     assert_eq!(log.commit.poll(log.now_us, false), Step::Write);
 
     for (profile, flush_us) in [("low", 4_000), ("high", 1_000)] {

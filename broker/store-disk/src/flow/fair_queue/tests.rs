@@ -2,8 +2,9 @@ use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
 
 use chronik_base_protocol::ids::Uuid;
+use chronik_logic_data::flow::estimates::{DiskEstimates, Write};
 use chronik_logic_data::flow::profile::{AckMode, WalProfile, built_in};
-use chronik_logic_data::flow::sizes::{GroupWritten, SizeEstimate};
+use chronik_logic_data::flow::sizes::Sizes;
 
 use super::*;
 use crate::partition::disk::Disk;
@@ -25,14 +26,9 @@ impl Rig {
         storage.settle();
         let disk = storage.partition(id).unwrap().disk.clone();
         // Groups of 256 KiB, of which the device needs three.
-        let group = GroupWritten {
-            bytes: 4096,
-            flush_us: 2_000,
-            at_us: 2_000,
-            device_limit: None,
-            bypassed: Default::default(),
-        };
-        disk.flow.profiles.resize_queues(SizeEstimate::default().written(group, 1).unwrap());
+        let mut estimates = DiskEstimates::default();
+        estimates.wrote_group(Write { bytes: 4096, took_us: 2_000, ended_us: 2_000, is_contended: false });
+        disk.flow.profiles.resize_queues(Sizes::of(&estimates, None, 1));
         Rig { storage, disk }
     }
 

@@ -38,14 +38,15 @@ impl Appender<'_> {
 
     /// Whether the partition's records go before those of busy topics (`logic-data/flow/quiet`). Those of internal topics always do.
     pub fn is_quiet(self) -> bool {
-        self.partition.traffic.recent().is_quiet(self.partition.disk.wal.allowance()) || self.is_internal()
+        self.partition.traffic.recent().is_quiet(self.partition.disk.wal.signals().allowance())
+            || self.is_internal()
     }
 
     /// Counts bytes that are about to be submitted, and for which somebody waits. Returns whether they are quiet.
     #[inline]
     pub(super) fn count_written(self, bytes: usize) -> bool {
         self.partition.disk.wal.pacer().note_foreground();
-        self.partition.traffic.recent().add(bytes as u64, self.partition.disk.wal.allowance())
+        self.partition.traffic.recent().add(bytes as u64, self.partition.disk.wal.signals().allowance())
             || self.is_internal()
     }
 

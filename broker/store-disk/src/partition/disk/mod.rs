@@ -138,14 +138,14 @@ impl Disk {
         let conditions = Conditions {
             mode: live.bypass,
             bytes_min: live.bypass_bytes_min,
-            lacks_bandwidth: !self.has_wal_device && self.wal.large_writes().is_load_high(),
+            lacks_bandwidth: !self.has_wal_device && self.wal.signals().lacks_bandwidth(),
         };
         self.wal.allows_bypass() && !self.bypass_threads.is_stopped() && bypasses(bytes, waiting, conditions)
     }
 
     /// [`QuietRuns::stays_in_log`]
     pub(crate) fn keeps_quiet_run_in_log(&self, bytes: u64, waiting: Waiting) -> bool {
-        self.quiet_runs.stays_in_log(bytes, waiting, self.live.load().bypass, self.wal.allowance())
+        self.quiet_runs.stays_in_log(bytes, waiting, self.live.load().bypass, self.wal.signals().allowance())
     }
 
     /// To be called once, before clients are served.

@@ -14,7 +14,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use chronik_base_threads::throttle::StopSignal;
-use chronik_logic_data::flow::pacing::{PIECE_BYTES_MAX, PIECE_BYTES_MIN, Pressure};
+use chronik_logic_data::flow::WRITE_BYTES_MIN;
+use chronik_logic_data::flow::pacing::{PIECE_BYTES_MAX, Pressure};
 
 use super::Disk;
 
@@ -82,9 +83,8 @@ pub(crate) fn start(disk: Arc<Disk>) -> io::Result<std::thread::JoinHandle<()>> 
 impl Disk {
     /// Removes a file of a segment, if it exists. Its space may be freed later.
     pub(crate) fn discard_file(&self, path: &Path) -> io::Result<()> {
-        let large = fs::symlink_metadata(path)
-            .ok()
-            .filter(|file| file.len() > PIECE_BYTES_MIN as u64 && file.nlink() == 1);
+        let large =
+            fs::symlink_metadata(path).ok().filter(|file| file.len() > WRITE_BYTES_MIN && file.nlink() == 1);
         // Moving fails if the segments are on another file system.
         if large.is_some_and(|file| !self.space.is_short() && self.trash.add(path, file.ino()).is_ok()) {
             return Ok(());
