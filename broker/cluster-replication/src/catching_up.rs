@@ -36,8 +36,6 @@ const PARTITIONS_MAX: usize = 2_000;
 const FLUSH_LIMIT: Duration = Duration::from_secs(10);
 /// Enough to gather a run of the largest size while another one is written.
 const UNFLUSHED_BYTES_MAX: usize = 8 << 20;
-/// With this pressure, the pacer's pause is as long as the work before it.
-const PRESSURE: Pressure = Pressure(1.0 / 3.0);
 /// How often a throttle that is used up is checked.
 const THROTTLED_PAUSE: Duration = Duration::from_millis(25);
 
@@ -183,7 +181,8 @@ impl Replication {
             let worked = started.elapsed();
             // The pacer's pause includes those of other background work. It is cut to the time of this work, since a replica
             // must catch up faster than its leader's log grows.
-            limits.write_after = Instant::now() + pacer.pause_after(worked, PRESSURE).min(worked);
+            limits.write_after =
+                Instant::now() + pacer.pause_after(worked, Pressure::CATCHING_UP).min(worked);
         }
     }
 

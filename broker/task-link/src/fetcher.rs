@@ -35,8 +35,6 @@ const LINGER_PER_PARTITION: Duration = Duration::from_micros(50);
 /// The pause before a fetcher without partitions looks for some again.
 const IDLE_PAUSE: Duration = Duration::from_millis(20);
 const THROTTLE_MAX: Duration = Duration::from_secs(30);
-/// As for replicas that catch up: the pacer's pause is as long as the work before it.
-const PRESSURE: Pressure = Pressure(1.0 / 3.0);
 
 type Requested = (Arc<PartitionCopy>, Cursor);
 
@@ -59,7 +57,8 @@ impl Written {
         drop(self.memory);
         if let Some((began, copy)) = self.paced {
             let worked = began.elapsed();
-            sleep(copy.partition.linked().pacer().pause_after(worked, PRESSURE).min(worked)).await;
+            sleep(copy.partition.linked().pacer().pause_after(worked, Pressure::CATCHING_UP).min(worked))
+                .await;
         }
     }
 }

@@ -274,7 +274,7 @@ impl Planner {
     }
 
     fn pressure_of_load(&self) -> Pressure {
-        Pressure((2.0 * self.load() - 1.0).max(0.0))
+        Pressure::FULL.at_deadline(2.0 * self.load() - 1.0)
     }
 
     /// `None` if nothing is known about the disk yet.

@@ -28,10 +28,14 @@ pub const TURN_BYTES_MAX: usize = 8 << 20;
 /// | 0 to 0.5 | the pauses shrink to nothing |
 /// | 0.5 to 1 | the pieces grow to [`PIECE_BYTES_MAX`] |
 #[derive(Clone, Copy, Debug, PartialEq, PartialOrd)]
-pub struct Pressure(pub f64);
+pub struct Pressure(f64);
 
 impl Pressure {
     pub const NONE: Pressure = Pressure(0.0);
+    /// For replicas and links that catch up: each pause is as long as the work before it.
+    pub const CATCHING_UP: Pressure = Pressure((1.0 - 1.0 / PAUSE_FACTOR) / 2.0);
+    /// Replayed records of all partitions are due at the same time. So they are written with hardly a pause, but in small pieces.
+    pub const REPLAYED: Pressure = Pressure(Pressure::HIGH.0 - 0.01);
     /// From here on, the work gets no pauses.
     pub const HIGH: Pressure = Pressure(0.5);
     pub const FULL: Pressure = Pressure(1.0);
@@ -40,6 +44,11 @@ impl Pressure {
     /// they are in its last `window` bytes.
     pub fn of_lag(lag: u64, window: u64) -> Pressure {
         Pressure(lag.saturating_sub(copy_lag(window)) as f64 / (window / 4).max(1) as f64)
+    }
+
+    /// For work that should have this pressure at a deadline, and has used this `part` of the way there.
+    pub fn at_deadline(self, part: f64) -> Pressure {
+        Pressure(self.0 * part.max(0.0))
     }
 
     pub fn max(self, other: Pressure) -> Pressure {
@@ -125,5 +134,6 @@ mod tests {
             [0.0, 0.25, 0.5].map(|pressure| Pressure(pressure).pause(2 * MS)),
             [6 * MS, 3 * MS, Duration::ZERO]
         );
+        assert_eq!(Pressure::CATCHING_UP.pause(2 * MS), 2 * MS);
     }
 }

@@ -396,7 +396,7 @@ impl Committer {
                 if shared.awaits_file.load(Ordering::Relaxed) {
                     Pressure::FULL
                 } else if shared.pool().needs_spare() {
-                    Pressure(2.0 * used() as f64 / file_bytes as f64)
+                    Pressure::FULL.at_deadline(2.0 * used() as f64 / file_bytes as f64)
                 } else {
                     Pressure::NONE
                 }

@@ -120,9 +120,10 @@ impl Disk {
             len = len.saturating_sub(PIECE_BYTES_MAX as u64);
             file.set_len(len)?;
             file.sync_data()?;
-            self.wal
-                .pacer()
-                .rest(started, Pressure(began.elapsed().div_duration_f64(PAUSES_END_AFTER) / 2.0));
+            self.wal.pacer().rest(
+                started,
+                Pressure::HIGH.at_deadline(began.elapsed().div_duration_f64(PAUSES_END_AFTER)),
+            );
         }
         Ok(())
     }

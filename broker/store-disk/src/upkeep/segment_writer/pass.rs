@@ -21,8 +21,6 @@ use crate::wal::files::is_disk_full;
 
 /// The most memory for records that are read back from the write-ahead log, or half of the write window if that is less.
 const READ_BACK_BYTES_MAX: u64 = 64 << 20;
-/// Replayed records of all partitions are due at the same time. So they are written with hardly a pause, but in small pieces.
-const REPLAYED_PRESSURE: Pressure = Pressure(0.49);
 
 /// The state of one call of [`SegmentWriter::write_partitions`].
 struct Pass<'a> {
@@ -186,7 +184,7 @@ impl SegmentWriter {
     /// How urgent the writing is. It rises with the bytes of the WAL that follow the `oldest` unwritten record, and as the
     /// log's growth nears the brake. It is full while others wait for the writer.
     fn pressure_for(&self, oldest: WalPosition) -> Pressure {
-        let least = if oldest < self.replayed_to { REPLAYED_PRESSURE } else { Pressure::NONE };
+        let least = if oldest < self.replayed_to { Pressure::REPLAYED } else { Pressure::NONE };
         let of_lag = Pressure::of_lag(self.planner.lag(oldest), self.write_window_bytes()).max(least);
         of_lag.max(self.planner.pressure()).max(self.urgency())
     }
