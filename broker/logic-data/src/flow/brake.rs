@@ -36,8 +36,8 @@ const SYNC_BYTES: u64 = 64 << 10;
 const OVERDUE_SHARE: f64 = 0.25;
 /// The lowest limit, in bytes per second, in case the writer's rate says nothing about the disk.
 const RATE_MIN: f64 = 128e3;
-/// A log is quiet below this part of the writer's rate, and of its own limit.
-const QUIET_SHARE: f64 = 0.125;
+/// A disk has spare time while the log grows by less than this part of the writer's rate, and of its own limit.
+const SPARE_TIME_SHARE: f64 = 0.125;
 /// In the writer's rates, no turn weighs more than this. The first turns after a burst take seconds, since the log has crowded
 /// them out, and would keep the limit low long after the brake has made room for the writer.
 const TURN_WEIGHT_MAX: Duration = Duration::from_millis(200);
@@ -258,9 +258,9 @@ impl Planner {
     }
 
     /// Whether the log grows so slowly that the disk has time for work that can wait.
-    pub fn is_quiet(&self) -> bool {
-        self.growth < (QUIET_SHARE * self.work_rate.bytes_per_second()).max(RATE_MIN)
-            && self.load() < QUIET_SHARE
+    pub fn has_spare_time(&self) -> bool {
+        self.growth < (SPARE_TIME_SHARE * self.work_rate.bytes_per_second()).max(RATE_MIN)
+            && self.load() < SPARE_TIME_SHARE
     }
 
     /// The pressure on the writer that keeps the log from reaching its limit.

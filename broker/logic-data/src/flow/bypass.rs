@@ -33,7 +33,7 @@ pub struct Conditions {
 
 /// Who waits for a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Waiting {
+pub enum AwaitedBy {
     /// The producers of a topic whose profile has this policy.
     Producers(PolicyKind),
     /// Nobody: its replica is catching up.
@@ -41,11 +41,11 @@ pub enum Waiting {
 }
 
 /// Whether a run of this size bypasses the log.
-pub fn bypasses(bytes: u64, waiting: Waiting, conditions: Conditions) -> bool {
-    let bandwidth_matters_more = match (conditions.mode, waiting) {
+pub fn bypasses(bytes: u64, awaited_by: AwaitedBy, conditions: Conditions) -> bool {
+    let bandwidth_matters_more = match (conditions.mode, awaited_by) {
         (BypassMode::Never, _) => false,
-        (BypassMode::Always, _) | (BypassMode::Auto, Waiting::Nobody) => true,
-        (BypassMode::Auto, Waiting::Producers(policy)) => match policy {
+        (BypassMode::Always, _) | (BypassMode::Auto, AwaitedBy::Nobody) => true,
+        (BypassMode::Auto, AwaitedBy::Producers(policy)) => match policy {
             PolicyKind::Pipelined => false,
             PolicyKind::Adaptive => conditions.lacks_bandwidth,
             // These policies already trade latency for throughput.
@@ -62,8 +62,14 @@ pub struct QuietRuns(RecentBytes);
 
 impl QuietRuns {
     /// Counts a quiet run that [`bypasses`] would let bypass the log. Returns whether it goes through the log instead.
-    pub fn stays_in_log(&self, bytes: u64, waiting: Waiting, mode: BypassMode, allowance: Allowance) -> bool {
-        (mode, waiting) == (BypassMode::Auto, Waiting::Producers(PolicyKind::Adaptive))
+    pub fn stays_in_log(
+        &self,
+        bytes: u64,
+        awaited_by: AwaitedBy,
+        mode: BypassMode,
+        allowance: Allowance,
+    ) -> bool {
+        (mode, awaited_by) == (BypassMode::Auto, AwaitedBy::Producers(PolicyKind::Adaptive))
             && self.0.add(bytes, allowance)
     }
 }
@@ -97,9 +103,9 @@ mod tests {
         let bypassing = |mode, lacks_bandwidth, bytes| {
             let conditions = Conditions { mode, bytes_min: 1000, lacks_bandwidth };
             let profiles = built_in().into_iter();
-            let all = profiles.map(|(name, (profile, _))| (name, Waiting::Producers(profile.policy)));
-            let all = all.chain([("catching up", Waiting::Nobody)]);
-            all.filter(|(_, waiting)| bypasses(bytes, *waiting, conditions))
+            let all = profiles.map(|(name, (profile, _))| (name, AwaitedBy::Producers(profile.policy)));
+            let all = all.chain([("catching up", AwaitedBy::Nobody)]);
+            all.filter(|(_, awaited_by)| bypasses(bytes, *awaited_by, conditions))
                 .map(|(name, _)| name)
                 .collect::<Vec<_>>()
         };
@@ -112,7 +118,7 @@ mod tests {
 
     #[test]
     fn quiet_runs_stay_in_the_log_only_while_they_are_few() {
-        let (runs, adaptive) = (QuietRuns::default(), Waiting::Producers(PolicyKind::Adaptive));
+        let (runs, adaptive) = (QuietRuns::default(), AwaitedBy::Producers(PolicyKind::Adaptive));
         let stays = |mode, allowance| runs.stays_in_log(140_000, adaptive, mode, Allowance(allowance));
         assert!(!stays(BypassMode::Always, 0));
         assert_eq!(

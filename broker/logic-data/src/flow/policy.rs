@@ -8,7 +8,7 @@ use super::profile::{PolicyKind, WalProfile};
 
 /// What a policy may consider besides the entry's age.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Load {
+pub struct Pending {
     /// Records and bytes of this profile that are waiting for a group.
     pub waiting_records: u64,
     pub waiting_bytes: u64,
@@ -18,13 +18,13 @@ pub struct Load {
 
 /// Returns when an entry that arrived at `arrived_us` becomes due, in microseconds of the same clock.
 pub trait GroupPolicy: Send {
-    fn due_us(&self, arrived_us: u64, load: &Load) -> u64;
+    fn due_us(&self, arrived_us: u64, pending: &Pending) -> u64;
 }
 
 struct Pipelined;
 
 impl GroupPolicy for Pipelined {
-    fn due_us(&self, arrived_us: u64, _: &Load) -> u64 {
+    fn due_us(&self, arrived_us: u64, _: &Pending) -> u64 {
         arrived_us
     }
 }
@@ -35,8 +35,8 @@ struct Adaptive {
 }
 
 impl GroupPolicy for Adaptive {
-    fn due_us(&self, arrived_us: u64, load: &Load) -> u64 {
-        load.open_until_us.clamp(arrived_us, arrived_us + self.max_delay_us)
+    fn due_us(&self, arrived_us: u64, pending: &Pending) -> u64 {
+        pending.open_until_us.clamp(arrived_us, arrived_us + self.max_delay_us)
     }
 }
 
@@ -45,8 +45,8 @@ struct AdaptiveThresholds {
 }
 
 impl GroupPolicy for AdaptiveThresholds {
-    fn due_us(&self, arrived_us: u64, load: &Load) -> u64 {
-        let delay_us = match load.waiting_records {
+    fn due_us(&self, arrived_us: u64, pending: &Pending) -> u64 {
+        let delay_us = match pending.waiting_records {
             101.. => 10_000,
             11..=100 => 50_000,
             _ => 100_000,
@@ -62,8 +62,8 @@ struct Hybrid {
 }
 
 impl GroupPolicy for Hybrid {
-    fn due_us(&self, arrived_us: u64, load: &Load) -> u64 {
-        let full = load.waiting_records >= self.max_records || load.waiting_bytes >= self.max_bytes;
+    fn due_us(&self, arrived_us: u64, pending: &Pending) -> u64 {
+        let full = pending.waiting_records >= self.max_records || pending.waiting_bytes >= self.max_bytes;
         if full { arrived_us } else { arrived_us + self.max_delay_us }
     }
 }
@@ -73,7 +73,7 @@ struct Fixed {
 }
 
 impl GroupPolicy for Fixed {
-    fn due_us(&self, arrived_us: u64, _: &Load) -> u64 {
+    fn due_us(&self, arrived_us: u64, _: &Pending) -> u64 {
         (arrived_us / self.interval_us + 1) * self.interval_us
     }
 }
@@ -99,22 +99,22 @@ mod tests {
     use super::*;
     use crate::flow::profile::built_in;
 
-    fn due(kind: PolicyKind, arrived_us: u64, load: Load) -> u64 {
+    fn due(kind: PolicyKind, arrived_us: u64, pending: Pending) -> u64 {
         let profile = WalProfile { policy: kind, max_delay_us: 100_000, ..built_in()["high"].0.clone() };
-        policy_of(&profile).due_us(arrived_us, &load)
+        policy_of(&profile).due_us(arrived_us, &pending)
     }
 
     #[test]
     fn each_policy_waits_as_documented() {
-        let load = |n| Load { waiting_records: n, waiting_bytes: 256 * n, open_until_us: 200 };
-        assert_eq!(due(PolicyKind::Pipelined, 5, load(1)), 5);
-        assert_eq!(due(PolicyKind::Adaptive, 0, load(8)), 200);
-        assert_eq!(due(PolicyKind::Adaptive, 300, load(8)), 300);
-        assert_eq!(due(PolicyKind::AdaptiveThresholds, 0, load(10)), 100_000);
-        assert_eq!(due(PolicyKind::AdaptiveThresholds, 0, load(11)), 50_000);
-        assert_eq!(due(PolicyKind::AdaptiveThresholds, 0, load(101)), 10_000);
-        assert_eq!(due(PolicyKind::Hybrid, 7, load(9_999)), 100_007);
-        assert_eq!(due(PolicyKind::Hybrid, 7, load(10_000)), 7);
-        assert_eq!(due(PolicyKind::Fixed, 100_001, load(1)), 200_000, "at the next tick");
+        let pending = |n| Pending { waiting_records: n, waiting_bytes: 256 * n, open_until_us: 200 };
+        assert_eq!(due(PolicyKind::Pipelined, 5, pending(1)), 5);
+        assert_eq!(due(PolicyKind::Adaptive, 0, pending(8)), 200);
+        assert_eq!(due(PolicyKind::Adaptive, 300, pending(8)), 300);
+        assert_eq!(due(PolicyKind::AdaptiveThresholds, 0, pending(10)), 100_000);
+        assert_eq!(due(PolicyKind::AdaptiveThresholds, 0, pending(11)), 50_000);
+        assert_eq!(due(PolicyKind::AdaptiveThresholds, 0, pending(101)), 10_000);
+        assert_eq!(due(PolicyKind::Hybrid, 7, pending(9_999)), 100_007);
+        assert_eq!(due(PolicyKind::Hybrid, 7, pending(10_000)), 7);
+        assert_eq!(due(PolicyKind::Fixed, 100_001, pending(1)), 200_000, "at the next tick");
     }
 }

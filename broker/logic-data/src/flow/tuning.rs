@@ -1,19 +1,19 @@
 //! Chooses how groups are written, by what the log measures while it runs.
 //!
 //! The [speed](super::estimates::Speed) of the disk decides how many groups are in flight at first. From time
-//! to time a busy log then compares its current way of writing with another one ([`Tuner`]): it uses both in turns of
-//! some tens of milliseconds, and changes to the other one if that has written more in nearly every pair of turns. A
+//! to time a busy log then compares its current way of writing with another one ([`Tuner`]): it uses both alternately, in trials of
+//! some tens of milliseconds, and changes to the other one if that has written more in nearly every pair of trials. A
 //! worse way is abandoned after one or two pairs, so comparing costs less than a hundredth of the time while the disk
 //! keeps its speed.
 
 use crate::simulated_bug;
 
-/// Groups at the start of a turn that do not count, because the previous turn still affects them.
+/// Groups at the start of a trial that do not count, because the previous trial still affects them.
 const SETTLE_GROUPS: u32 = 8;
-/// The first turn of a comparison has at least this many groups and this length. All others are as long as the first.
-const TURN_GROUPS: u32 = 16;
-const TURN_US: u64 = 20_000;
-/// The pairs of turns that a change needs. The current way may be the better one in a single pair.
+/// The first trial of a comparison has at least this many groups and this length. All others are as long as the first.
+const TRIAL_GROUPS: u32 = 16;
+const TRIAL_US: u64 = 20_000;
+/// The pairs of trials that a change needs. The current way may be the better one in a single pair.
 const PAIRS: u32 = 8;
 /// Fewer pairs are enough if the other way has written [`CLEAR_FACTOR`] times as much in each.
 const CLEAR_PAIRS: u32 = 3;
@@ -48,12 +48,12 @@ enum State {
 #[derive(Debug)]
 struct Comparison {
     started_us: u64,
-    /// The length of each turn, known after the first one.
-    turn_us: Option<u64>,
-    /// Whether this turn uses the other way.
+    /// The length of each trial, known after the first one.
+    trial_us: Option<u64>,
+    /// Whether this trial uses the other way.
     is_other: bool,
-    turn: Turn,
-    /// Bytes per microsecond in the first turn of the pair.
+    trial: Trial,
+    /// Bytes per microsecond in the first trial of the pair.
     first: Option<f64>,
     won: u32,
     won_clearly: u32,
@@ -64,7 +64,7 @@ struct Comparison {
 }
 
 #[derive(Debug, Default)]
-struct Turn {
+struct Trial {
     settled: u32,
     from_us: u64,
     groups: u32,
@@ -155,9 +155,9 @@ impl Comparison {
     fn new(now_us: u64) -> Comparison {
         Comparison {
             started_us: now_us,
-            turn_us: None,
+            trial_us: None,
             is_other: false,
-            turn: Turn::default(),
+            trial: Trial::default(),
             first: None,
             won: 0,
             won_clearly: 0,
@@ -167,31 +167,31 @@ impl Comparison {
         }
     }
 
-    /// Counts a group for the current turn. Returns the outcome if that ends the comparison.
+    /// Counts a group for the current trial. Returns the outcome if that ends the comparison.
     fn wrote(&mut self, bytes: u64, busy: bool, now_us: u64) -> Option<Outcome> {
-        let turn = &mut self.turn;
-        if turn.settled < SETTLE_GROUPS {
-            turn.settled += 1;
-            turn.from_us = now_us;
+        let trial = &mut self.trial;
+        if trial.settled < SETTLE_GROUPS {
+            trial.settled += 1;
+            trial.from_us = now_us;
             return None;
         }
 
-        turn.groups += 1;
-        turn.busy_groups += u32::from(busy);
-        turn.bytes += bytes;
+        trial.groups += 1;
+        trial.busy_groups += u32::from(busy);
+        trial.bytes += bytes;
 
-        // The first turn sets the length of all others, if the log was busy for three quarters of it.
-        let elapsed_us = now_us.saturating_sub(turn.from_us).max(1);
-        match self.turn_us {
-            Some(turn_us) if elapsed_us < turn_us => return None,
-            None if turn.groups < TURN_GROUPS || elapsed_us < TURN_US => return None,
-            None if turn.busy_groups * 4 < turn.groups * 3 => return Some(Outcome::NotBusy),
+        // The first trial sets the length of all others, if the log was busy for three quarters of it.
+        let elapsed_us = now_us.saturating_sub(trial.from_us).max(1);
+        match self.trial_us {
+            Some(trial_us) if elapsed_us < trial_us => return None,
+            None if trial.groups < TRIAL_GROUPS || elapsed_us < TRIAL_US => return None,
+            None if trial.busy_groups * 4 < trial.groups * 3 => return Some(Outcome::NotBusy),
             _ => {}
         }
-        self.turn_us.get_or_insert(elapsed_us);
+        self.trial_us.get_or_insert(elapsed_us);
 
-        let rate = turn.bytes as f64 / elapsed_us as f64;
-        self.turn = Turn::default();
+        let rate = trial.bytes as f64 / elapsed_us as f64;
+        self.trial = Trial::default();
         if self.is_other {
             self.other_rates += rate;
         } else {

@@ -22,7 +22,7 @@ use super::format::{
 use super::queue::{Queue, Waiting};
 use crate::flow::SMALL_GROUP_BYTES;
 use crate::flow::adaptive::{Adaptive, Delay, Flushed, Queued};
-use crate::flow::policy::{GroupPolicy, Load, policy_of};
+use crate::flow::policy::{GroupPolicy, Pending, policy_of};
 use crate::flow::profile::{PolicyKind, WalProfile};
 
 /// The largest entry body: the format has 32 bits for the length of a group. A file is made as large as it needs.
@@ -158,7 +158,7 @@ struct InFlight<C, B> {
 struct Lane {
     limits: WalProfile,
     policy: Box<dyn GroupPolicy>,
-    load: Load,
+    pending: Pending,
     oldest_us: Option<u64>,
 }
 
@@ -253,7 +253,7 @@ impl<C: Clone, B> GroupCommit<C, B> {
                 None => self.lanes.push(Lane {
                     limits: profile.clone(),
                     policy: policy_of(profile),
-                    load: Load::default(),
+                    pending: Pending::default(),
                     oldest_us: None,
                 }),
             }
@@ -324,8 +324,8 @@ impl<C: Clone, B> GroupCommit<C, B> {
             entry.profile = 0;
         }
         let lane = &mut self.lanes[entry.profile];
-        lane.load.waiting_records += u64::from(entry.records);
-        lane.load.waiting_bytes += entry.body.len() as u64;
+        lane.pending.waiting_records += u64::from(entry.records);
+        lane.pending.waiting_bytes += entry.body.len() as u64;
         lane.oldest_us.get_or_insert(now_us);
         self.adaptive.arrived(now_us);
         self.segment_appends += usize::from(entry.kind == EntryKind::SegmentAppend);
@@ -358,8 +358,8 @@ impl<C: Clone, B> GroupCommit<C, B> {
             .lanes
             .iter()
             .filter_map(|lane| {
-                let load = Load { open_until_us, ..lane.load };
-                Some(lane.policy.due_us(lane.oldest_us?, &load))
+                let pending = Pending { open_until_us, ..lane.pending };
+                Some(lane.policy.due_us(lane.oldest_us?, &pending))
             })
             .min()
             .unwrap_or(now_us);
@@ -374,8 +374,9 @@ impl<C: Clone, B> GroupCommit<C, B> {
 
     /// Nobody waits for a seal, and a profile that has filled a group gains nothing by waiting.
     fn may_save_operation(&self) -> bool {
-        let has_room = |Lane { load, limits, .. }: &Lane| {
-            load.waiting_records < limits.max_group_records && load.waiting_bytes < limits.max_group_bytes
+        let has_room = |Lane { pending, limits, .. }: &Lane| {
+            pending.waiting_records < limits.max_group_records
+                && pending.waiting_bytes < limits.max_group_bytes
         };
         self.saves_operations
             && self.in_flight.iter().any(|group| !group.is_seal)
@@ -396,7 +397,7 @@ impl<C: Clone, B> GroupCommit<C, B> {
 
     /// The size of the entries that wait for a group.
     pub fn waiting_bytes(&self) -> u64 {
-        self.lanes.iter().map(|lane| lane.load.waiting_bytes).sum()
+        self.lanes.iter().map(|lane| lane.pending.waiting_bytes).sum()
     }
 
     fn poll_seal(&self, now_us: u64, stopping: bool) -> Step {
@@ -536,8 +537,8 @@ impl<C: Clone, B> GroupCommit<C, B> {
     fn forget_waiting(&mut self, taken: &[Tally]) {
         for tally in taken {
             let lane = &mut self.lanes[tally.profile];
-            lane.load.waiting_records = lane.load.waiting_records.saturating_sub(tally.records);
-            lane.load.waiting_bytes = lane.load.waiting_bytes.saturating_sub(tally.bytes);
+            lane.pending.waiting_records = lane.pending.waiting_records.saturating_sub(tally.records);
+            lane.pending.waiting_bytes = lane.pending.waiting_bytes.saturating_sub(tally.bytes);
             lane.oldest_us = None;
         }
         if !self.queue.is_empty() {
@@ -616,7 +617,7 @@ impl<C: Clone, B> GroupCommit<C, B> {
     }
 
     /// Whether nothing is waiting or in flight, and the durable position is recorded on disk.
-    pub fn is_quiet(&self) -> bool {
+    pub fn is_settled(&self) -> bool {
         self.queue.is_empty() && self.in_flight.is_empty() && self.data_end <= self.recorded
     }
 }

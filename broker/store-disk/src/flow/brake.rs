@@ -15,7 +15,7 @@ use chronik_logic_data::replication::Window;
 use super::saturation::{Bottleneck, Saturation};
 
 /// How often a waiting producer or follower checks whether the limit has risen.
-pub(super) const PAUSE_MAX: Duration = Duration::from_millis(20);
+pub(super) const ASK_AGAIN_AFTER: Duration = Duration::from_millis(20);
 /// The smallest window of a follower, which is what each of the others gets in its turn.
 const CATCH_UP_PART_BYTES: u64 = Window::BYTES_MIN as u64;
 
@@ -133,7 +133,7 @@ impl Braking {
     /// Sleeps for a wait that the brake has asked for, or until it is time to ask again.
     pub async fn pause(&self, wait: Duration) {
         let _counted = self.saturation.begin_wait(Bottleneck::Segments);
-        tokio::time::sleep(wait.min(PAUSE_MAX)).await;
+        tokio::time::sleep(wait.min(ASK_AGAIN_AFTER)).await;
     }
 }
 

@@ -14,7 +14,7 @@ use chronik_logic_data::flow::fair_queue::{FairQueue, Standing, Waiter};
 use tokio::sync::{Notify, oneshot};
 
 use super::Flow;
-use super::brake::PAUSE_MAX;
+use super::brake::ASK_AGAIN_AFTER;
 use super::profiles::ProfileEntry;
 use super::saturation::Bottleneck;
 
@@ -206,7 +206,7 @@ impl Admitting<'_> {
             let count = |bottleneck| self.flow.saturation.begin_wait(bottleneck);
             let _for_segments = awaited.brake.map(|_| count(Bottleneck::Segments));
             let _for_wal = awaited.is_device_busy.then(|| count(Bottleneck::Wal));
-            let limit = awaited.brake.map_or(CHECK_EVERY, |wait| wait.min(PAUSE_MAX));
+            let limit = awaited.brake.map_or(CHECK_EVERY, |wait| wait.min(ASK_AGAIN_AFTER));
             // An error means that the time is up.
             let _ = tokio::time::timeout(limit, waiters.changed.notified()).await;
         }

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use chronik_base_protocol::ids::{Offset, WalPosition};
 use chronik_base_protocol::record_batch::patch_base;
 use chronik_base_threads::{lock, wait_while};
-use chronik_logic_data::flow::bypass::Waiting;
+use chronik_logic_data::flow::bypass::AwaitedBy;
 use chronik_logic_data::store::bypass_item::BypassItem;
 use chronik_logic_data::wal::format::{EntryKind, GroupBuffer, Item};
 
@@ -32,7 +32,7 @@ const CHECK_EVERY: Duration = Duration::from_millis(100);
 
 struct Queued {
     entry: Entry,
-    waiting: Waiting,
+    awaited_by: AwaitedBy,
 }
 
 /// The part of a [`Partition`] that [`Bypass`] works on.
@@ -92,8 +92,8 @@ impl<'a> Bypass<'a> {
         self.queue().is_active.load(Ordering::Acquire)
     }
 
-    pub(super) fn producers(self) -> Waiting {
-        Waiting::Producers(self.partition.settings().topic.wal_profile.policy)
+    pub(super) fn producers(self) -> AwaitedBy {
+        AwaitedBy::Producers(self.partition.settings().topic.wal_profile.policy)
     }
 
     /// Submits an entry after all earlier ones of the partition, whose lock must be held. Never blocks.
@@ -108,23 +108,23 @@ impl<'a> Bypass<'a> {
 
     /// Like [`Self::submit`], for records of a replica that is behind.
     pub(super) fn submit_catching_up(self, entry: Entry) {
-        self.submit_for(Waiting::Nobody, entry);
+        self.submit_for(AwaitedBy::Nobody, entry);
     }
 
-    fn submit_for(self, waiting: Waiting, entry: Entry) {
+    fn submit_for(self, awaited_by: AwaitedBy, entry: Entry) {
         let disk = &self.partition.disk;
         let mut entries = lock(&self.queue().entries);
         if !self.is_active() {
             let bytes = entry.body.len() as u64;
             let bypasses = entry.kind == EntryKind::Append
-                && disk.is_bypassed(bytes, || waiting)
-                && !(entry.is_quiet && disk.keeps_quiet_run_in_log(bytes, waiting));
+                && disk.is_bypassed(bytes, || awaited_by)
+                && !(entry.is_quiet && disk.keeps_quiet_run_in_log(bytes, awaited_by));
             if !bypasses || !disk.bypass_threads.schedule(self.partition.arc(), entry.is_quiet) {
                 return disk.wal.submit(entry);
             }
             self.queue().is_active.store(true, Ordering::Release);
         }
-        entries.push_back(Queued { entry, waiting });
+        entries.push_back(Queued { entry, awaited_by });
     }
 
     /// Takes the next run that is to bypass the log, and passes the entries before it on. Nothing is held back to make a run larger.
@@ -132,11 +132,11 @@ impl<'a> Bypass<'a> {
         let disk = &self.partition.disk;
         let mut entries = lock(&self.queue().entries);
         loop {
-            let &Queued { entry: Entry { kind, .. }, waiting } = entries.front()?;
+            let &Queued { entry: Entry { kind, .. }, awaited_by } = entries.front()?;
             let (count, bytes) = self.next_run_in(&entries);
             let next = entries.drain(..count).map(|queued| queued.entry);
 
-            if kind == EntryKind::Append && disk.is_bypassed(bytes as u64, || waiting) {
+            if kind == EntryKind::Append && disk.is_bypassed(bytes as u64, || awaited_by) {
                 let parts: Vec<Entry> = next.collect();
                 // Appends take the lock, and must not wait for the copy.
                 drop(entries);
@@ -275,7 +275,7 @@ impl<'a> Bypass<'a> {
     }
 
     /// Ends a thread's work on the queue. Returns true if entries wait, so that it has to be scheduled again.
-    pub fn end_turn(self) -> bool {
+    pub fn end_work(self) -> bool {
         let entries = lock(&self.queue().entries);
         self.queue().is_active.store(!entries.is_empty(), Ordering::Release);
         !entries.is_empty()

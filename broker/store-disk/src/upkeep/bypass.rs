@@ -25,14 +25,14 @@ const EARLIER_BYTES_MIN: usize = 1 << 20;
 /// Writes a partition's next run. Returns whether more entries wait.
 pub(crate) fn write_run(partition: &Arc<Partition>) -> bool {
     let bypass = partition.bypass();
-    let Some(run) = bypass.take_run() else { return bypass.end_turn() };
+    let Some(run) = bypass.take_run() else { return bypass.end_work() };
 
     let is_possible = !bypass.is_paused() && bypass.wait_for_records_before(run.entry.first);
     match is_possible.then(|| write_measured(partition, &run)).flatten() {
         Some(item) => bypass.log_item(run.entry, &item),
         None => bypass.log_records(run.entry),
     }
-    bypass.end_turn()
+    bypass.end_work()
 }
 
 /// Writes a run, and tells the log and the watchdog how long that takes.

@@ -216,7 +216,7 @@ impl Committer {
             }
 
             self.shared.progress.busy_since(self.writer.busy_since());
-            if self.stopping && (self.commit.is_quiet() || self.commit.has_failed()) {
+            if self.stopping && (self.commit.is_settled() || self.commit.has_failed()) {
                 return Ok(());
             }
 

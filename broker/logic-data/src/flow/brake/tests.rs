@@ -286,8 +286,12 @@ fn admission_is_free_while_the_backlog_is_small_or_the_load_is_light() {
 }
 
 #[test]
-fn a_log_is_not_quiet_just_because_the_writer_keeps_up() {
-    assert!(planner(5, 10).is_quiet() && !planner(50, 10).is_quiet() && !planner(5, 110).is_quiet());
+fn a_disk_has_no_spare_time_just_because_the_writer_keeps_up() {
+    assert!(
+        planner(5, 10).has_spare_time()
+            && !planner(50, 10).has_spare_time()
+            && !planner(5, 110).has_spare_time()
+    );
 }
 
 #[test]

@@ -170,7 +170,7 @@ fn an_idle_log_seals_once() {
     log.now_us = super::commit::SEAL_AFTER_US;
     assert!(log.drain()[0].is_seal);
     log.now_us *= 10;
-    assert!(log.drain().is_empty() && log.commit.is_quiet());
+    assert!(log.drain().is_empty() && log.commit.is_settled());
     let (r, _) = recovered(&mut log.disk, PlantedBugs::default());
     assert_eq!(rows(&r), [Row::Replay, Row::Seal, Row::CleanEnd]);
 }

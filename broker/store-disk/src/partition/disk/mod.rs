@@ -19,7 +19,7 @@ use chronik_base_protocol::ids::Offset;
 use chronik_base_threads::throttle::StopSignal;
 use chronik_logic_data::clock::Now;
 use chronik_logic_data::feature_level::BYPASS_LEVEL;
-use chronik_logic_data::flow::bypass::{Conditions, QuietRuns, Waiting, bypasses};
+use chronik_logic_data::flow::bypass::{AwaitedBy, Conditions, QuietRuns, bypasses};
 
 use self::bypass_threads::BypassThreads;
 use self::free_space::FreeSpace;
@@ -127,25 +127,32 @@ impl Disk {
         bytes >= self.bypass_bytes_min.load(Ordering::Relaxed)
     }
 
-    /// Whether a run should bypass the write-ahead log now. `waiting` is called only for a large one.
+    /// Whether a run should bypass the write-ahead log now. `awaited_by` is called only for a large one.
     #[inline]
-    pub(crate) fn is_bypassed(&self, bytes: u64, waiting: impl FnOnce() -> Waiting) -> bool {
-        self.may_bypass(bytes) && self.is_large_run_bypassed(bytes, waiting())
+    pub(crate) fn is_bypassed(&self, bytes: u64, awaited_by: impl FnOnce() -> AwaitedBy) -> bool {
+        self.may_bypass(bytes) && self.is_large_run_bypassed(bytes, awaited_by())
     }
 
-    fn is_large_run_bypassed(&self, bytes: u64, waiting: Waiting) -> bool {
+    fn is_large_run_bypassed(&self, bytes: u64, awaited_by: AwaitedBy) -> bool {
         let live = self.live.load();
         let conditions = Conditions {
             mode: live.bypass,
             bytes_min: live.bypass_bytes_min,
             lacks_bandwidth: !self.has_wal_device && self.wal.signals().lacks_bandwidth(),
         };
-        self.wal.allows_bypass() && !self.bypass_threads.is_stopped() && bypasses(bytes, waiting, conditions)
+        self.wal.allows_bypass()
+            && !self.bypass_threads.is_stopped()
+            && bypasses(bytes, awaited_by, conditions)
     }
 
     /// [`QuietRuns::stays_in_log`]
-    pub(crate) fn keeps_quiet_run_in_log(&self, bytes: u64, waiting: Waiting) -> bool {
-        self.quiet_runs.stays_in_log(bytes, waiting, self.live.load().bypass, self.wal.signals().allowance())
+    pub(crate) fn keeps_quiet_run_in_log(&self, bytes: u64, awaited_by: AwaitedBy) -> bool {
+        self.quiet_runs.stays_in_log(
+            bytes,
+            awaited_by,
+            self.live.load().bypass,
+            self.wal.signals().allowance(),
+        )
     }
 
     /// To be called once, before clients are served.
@@ -221,7 +228,7 @@ impl Destination for Disk {
     }
 
     fn bypasses(&self, bytes: u64, profile: &ProfileEntry) -> bool {
-        self.is_bypassed(bytes, || Waiting::Producers(profile.policy()))
+        self.is_bypassed(bytes, || AwaitedBy::Producers(profile.policy()))
     }
 }
 

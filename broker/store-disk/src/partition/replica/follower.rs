@@ -11,7 +11,7 @@ use chronik_base_clock::now_ms;
 use chronik_base_protocol::ids::{BrokerId, Offset};
 use chronik_base_protocol::record_batch::{Batches, Crc};
 use chronik_logic_data::feature_level::SAFE_DEFAULTS_LEVEL;
-use chronik_logic_data::flow::bypass::Waiting;
+use chronik_logic_data::flow::bypass::AwaitedBy;
 use chronik_logic_data::internal_topics::INTERNAL_TOPICS;
 use chronik_logic_data::log::{Closed, Until};
 use chronik_logic_data::metadata::PartitionImage;
@@ -122,12 +122,12 @@ impl Following<'_> {
 
     /// What the brake has to count for an answer: its records, unless they are going to bypass the write-ahead log.
     pub fn braked_bytes(self, answer: &Answer, task: FetchedBy) -> usize {
-        let waiting = match task {
+        let awaited_by = match task {
             FetchedBy::Following => self.partition.bypass().producers(),
-            FetchedBy::CatchingUp => Waiting::Nobody,
+            FetchedBy::CatchingUp => AwaitedBy::Nobody,
         };
         let bytes = answer.record_bytes();
-        if self.partition.disk.is_bypassed(bytes as u64, || waiting) { 0 } else { bytes }
+        if self.partition.disk.is_bypassed(bytes as u64, || awaited_by) { 0 } else { bytes }
     }
 
     /// How many bytes a follower takes beyond its window before it has flushed them, so that its disk delays no early

@@ -1,4 +1,4 @@
-//! Keeps the brake (`logic-data/flow/brake`) up to date with the writer's backlog, and uses quiet times to add WAL files.
+//! Keeps the brake (`logic-data/flow/brake`) up to date with the writer's backlog, and uses spare time to add WAL files.
 
 use std::time::{Duration, Instant};
 
@@ -27,15 +27,15 @@ impl SegmentWriter {
     }
 
     /// The log needs more files as soon as the writer is behind, which is the worst time to fill them with zeros.
-    pub(super) fn add_wal_file_if_quiet(&mut self) {
+    pub(super) fn add_wal_file_in_spare_time(&mut self) {
         if self.file_added_at.elapsed() < ADD_FILE_EVERY || !self.disk.wal.wants_file_ahead() {
             return;
         }
         self.file_added_at = Instant::now();
 
-        let is_quiet = self.planner.is_quiet() && !self.is_behind();
+        let has_spare_time = self.planner.has_spare_time() && !self.is_behind();
         // On a disk that is getting full, records need the space more.
-        if is_quiet && self.disk.space.has_room_for(2 * self.disk.wal.capacity()) {
+        if has_spare_time && self.disk.space.has_room_for(2 * self.disk.wal.capacity()) {
             self.disk.wal.add_file_ahead();
         }
     }

@@ -225,7 +225,7 @@ impl SegmentWriter {
     /// That moves records that are only in the write-ahead log into segments, where they can be compacted.
     fn run_periodic_tasks(&mut self) {
         self.remove_obsolete();
-        self.add_wal_file_if_quiet();
+        self.add_wal_file_in_spare_time();
         if self.evicted_at.elapsed() >= EVICT_EVERY {
             eviction::evict(&self.disk, &self.partitions);
             self.evicted_at = Instant::now();

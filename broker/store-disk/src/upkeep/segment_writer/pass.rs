@@ -133,20 +133,20 @@ impl SegmentWriter {
             return false;
         }
 
-        // A checkpoint and a new stretch of the log both need a moment without turns.
+        // A checkpoint and a new range of the log both need a moment without turns.
         let is_release_due = self.is_release_due();
-        let stretch_start = self.oldest_to_read_back(partition).filter(|_| !pass.read_back.reaches(oldest));
-        if pass.running.turns > 0 && (is_release_due || stretch_start.is_some()) {
+        let range_start = self.oldest_to_read_back(partition).filter(|_| !pass.read_back.reaches(oldest));
+        if pass.running.turns > 0 && (is_release_due || range_start.is_some()) {
             return false;
         }
         if is_release_due {
             self.release_files();
         }
         if pass.running.turns == 0 && !pass.read_back.reaches(oldest) {
-            // Its memory is released before the next stretch is read.
+            // Its memory is released before the next range is read.
             pass.read_back = Arc::default();
         }
-        if let Some(start) = stretch_start {
+        if let Some(start) = range_start {
             pass.read_back = Arc::new(self.read_back_from(start, pass.partitions, pressure));
         }
 
@@ -168,12 +168,12 @@ impl SegmentWriter {
     }
 
     /// Where a partition's unwritten records begin, if they have left the memory. A partition that cannot be written is left out, or
-    /// each of its attempts would read a whole stretch in vain.
+    /// each of its attempts would read a whole range in vain.
     fn oldest_to_read_back(&self, partition: &Partition) -> Option<WalPosition> {
         partition.segment_writing().oldest_if_evicted().filter(|_| !self.failing.contains(&partition.id))
     }
 
-    /// Reads the stretch of the log that begins at `start`.
+    /// Reads the range of the log that begins at `start`.
     fn read_back_from(&self, start: WalPosition, all: &[Arc<Partition>], pressure: Pressure) -> ReadBack {
         let limit = WalPosition(start.0 + READ_BACK_BYTES_MAX.min(self.write_window_bytes() / 2));
         let writable = all.iter().filter(|partition| !self.failing.contains(&partition.id));

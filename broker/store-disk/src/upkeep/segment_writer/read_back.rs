@@ -1,7 +1,7 @@
 //! Reads records back from the write-ahead log that have left the memory before they reached a segment.
 //!
 //! A run may be a single record, and the next run of its partition is megabytes away. Reading each alone would make a writer that
-//! is behind ever slower. So a stretch of the log is read once, in large pieces, for all partitions.
+//! is behind ever slower. So a range of the log is read once, in large pieces, for all partitions.
 
 use std::time::Instant;
 
@@ -17,12 +17,12 @@ const PIECE_BYTES: u64 = 1 << 20;
 /// Reading over a gap of up to this size is cheaper than another operation.
 const GAP_BYTES_MAX: u64 = 64 << 10;
 
-/// The runs in one stretch of the log that were not in memory.
+/// The runs in one range of the log that were not in memory.
 #[derive(Default)]
 pub struct ReadBack {
     /// In the order of their positions.
     pieces: Vec<(WalPosition, Bytes)>,
-    /// The end of the last run. Later ones belong to the next stretch.
+    /// The end of the last run. Later ones belong to the next range.
     end: WalPosition,
 }
 
@@ -45,12 +45,12 @@ impl ReadBack {
         read_back
     }
 
-    /// Whether a run at this position is in this stretch, or before it.
+    /// Whether a run at this position is in this range, or before it.
     pub fn reaches(&self, position: WalPosition) -> bool {
         position < self.end
     }
 
-    /// Whether anything was read, and a run at this position belongs to a later stretch.
+    /// Whether anything was read, and a run at this position belongs to a later range.
     pub fn ends_before(&self, position: WalPosition) -> bool {
         !self.pieces.is_empty() && !self.reaches(position)
     }

@@ -312,7 +312,7 @@ fn a_partition_that_cannot_be_written_does_not_brake_the_others() {
     assert_eq!(storage.writer().backlog().len(), 0);
     assert_eq!(storage.writer().planner.load(), 0.0);
 
-    // A further attempt reads its first runs, and not the whole stretch of the log in which they are.
+    // A further attempt reads its first runs, and not the whole range of the log in which they are.
     for _ in 0..2 {
         produce_single_records(&mut storage, &[broken], 1);
         produce(&mut storage, other);

@@ -52,12 +52,12 @@ impl<'a> SegmentWrite<'a> {
         }
     }
 
-    /// Takes the runs that are not in memory from this stretch of the log.
+    /// Takes the runs that are not in memory from this range of the log.
     pub fn with_read_back(self, read_back: Arc<ReadBack>) -> SegmentWrite<'a> {
         SegmentWrite { read_back, ..self }
     }
 
-    /// The next runs of about `max_bytes`. Evicted ones beyond the stretch that was read back are left for the next stretch,
+    /// The next runs of about `max_bytes`. Evicted ones beyond the range that was read back are left for the next range,
     /// except the first of this write, so that each write makes progress.
     fn next_runs(&self, max_bytes: usize) -> Vec<Run> {
         let writing = self.partition.segment_writing();
