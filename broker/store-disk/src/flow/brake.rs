@@ -71,14 +71,25 @@ impl Braking {
         self.log_end.load(Ordering::Relaxed) < self.from.load(Ordering::Relaxed)
     }
 
+    /// The rate at which the log may grow. `None` while admission is free.
+    pub fn bytes_per_second(&self) -> Option<f64> {
+        lock(&self.metered)
+            .limit
+            .filter(|_| !self.is_free())
+            .map(|limit| limit.bytes_per_second(self.log_end()))
+    }
+
+    fn log_end(&self) -> WalPosition {
+        WalPosition(self.log_end.load(Ordering::Relaxed))
+    }
+
     /// Calls `act` with the current balances. `None` while admission is free.
     fn with_accounts<T>(&self, act: impl FnOnce(&mut Accounts) -> Option<T>) -> Option<T> {
         if self.is_free() {
             return None;
         }
         let mut metered = lock(&self.metered);
-        let bytes_per_second =
-            metered.limit?.bytes_per_second(WalPosition(self.log_end.load(Ordering::Relaxed)));
+        let bytes_per_second = metered.limit?.bytes_per_second(self.log_end());
         metered.accounts.fill(bytes_per_second, self.origin.elapsed());
         act(&mut metered.accounts)
     }

@@ -22,6 +22,10 @@ pub struct SaturationMetrics {
     pub wal_full: Counter,
     /// Bytes that the segment writer has read from the write-ahead log, since they had left the memory.
     pub read_back_bytes: Counter,
+    /// What flow control works with. The limits are 0 while they do not apply.
+    pub estimated_rate: Gauge,
+    pub brake_rate: Gauge,
+    pub device_limit: Gauge,
 }
 
 impl SaturationMetrics {
@@ -43,6 +47,21 @@ impl SaturationMetrics {
             "disk_wait_seconds",
             "Time in which any producer or follower has waited for the disk, by cause",
             waited,
+        );
+        registry.register(
+            "disk_estimated_bytes_per_second",
+            "The rate of the device while it writes for the WAL",
+            metrics.estimated_rate.clone(),
+        );
+        registry.register(
+            "disk_brake_bytes_per_second",
+            "The rate at which the WAL may grow; 0 while the brake is off",
+            metrics.brake_rate.clone(),
+        );
+        registry.register(
+            "disk_device_limit_bytes",
+            "The most that one kind of work gives to the device at once; 0 while no quiet topic is being written",
+            metrics.device_limit.clone(),
         );
         registry.register(
             "wal_full",

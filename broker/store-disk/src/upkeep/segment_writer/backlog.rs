@@ -17,6 +17,14 @@ impl SegmentWriter {
         }
         self.disk.flow.brake.set(self.planner.brake());
         self.disk.flow.saturation.judge(Instant::now());
+        self.update_flow_metrics();
+    }
+
+    fn update_flow_metrics(&self) {
+        let (metrics, signals) = (&self.disk.metrics.saturation, self.disk.wal.signals());
+        metrics.estimated_rate.set(signals.bytes_per_second() as i64);
+        metrics.brake_rate.set(self.disk.flow.brake.bytes_per_second().unwrap_or(0.0) as i64);
+        metrics.device_limit.set(signals.device_limit().unwrap_or(0) as i64);
     }
 
     /// Leaves out the partitions that cannot be written: slower producers would not help them.

@@ -322,3 +322,22 @@ fn a_partition_that_cannot_be_written_does_not_brake_the_others() {
     storage.checkpoint(true).unwrap_err();
     assert!(read_back_bytes(&mut storage) - before < 52_000);
 }
+
+#[test]
+fn metrics_show_the_rates_and_limits_of_flow_control() {
+    let mut storage = TestStorage::new();
+    let id = storage.create_topic("t");
+    let disk = storage.partition(id).unwrap().disk.clone();
+    let metrics = &disk.metrics.saturation;
+    disk.flow.brake.fix_at(None);
+    storage.writer().update_brake();
+    assert_eq!((metrics.brake_rate.get(), metrics.device_limit.get()), (0, 0));
+
+    // The first batch of any topic is quiet.
+    produce(&mut storage, id);
+    produce(&mut storage, id);
+    disk.flow.brake.fix_at(Some(5e6));
+    storage.writer().update_brake();
+    assert_eq!(metrics.brake_rate.get(), 5_000_000);
+    assert!(metrics.device_limit.get() >= 512 << 10 && metrics.estimated_rate.get() > 0, "{metrics:?}");
+}
