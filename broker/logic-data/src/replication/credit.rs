@@ -1,4 +1,4 @@
-//! When a fetcher says that it has no room, because the brake (`wal/brake`) makes its broker's followers wait for the disk.
+//! When a fetcher says that it has no room, because the brake (`flow/brake`) makes its broker's followers wait for the disk.
 //!
 //! Its leader then sends only quiet topics, so that these and offset commits are still replicated at once.
 

@@ -1,6 +1,6 @@
 //! The order of the partitions in a leader's answer, when their records do not all fit.
 //!
-//! As at admission (`wal/fair_queue`), quiet topics come first, and the others share by their weights. But every topic gets a turn before
+//! As at admission (`flow/fair_queue`), quiet topics come first, and the others share by their weights. But every topic gets a turn before
 //! any gets a second one, and the partitions of a topic take turns, since one that waits for long leaves the ISR.
 
 use chronik_base_protocol::ids::TopicIdPartition;
