@@ -37,10 +37,11 @@ impl Plan {
         [format!("--seed={}", self.seed)].into_iter().chain(planted).chain(mix).chain(load).collect()
     }
 
-    fn command(&self) -> Result<Command> {
-        let mut command = Command::new(std::env::current_exe()?);
+    fn command(&self) -> Command {
+        // This very program, even if a build has replaced its file meanwhile.
+        let mut command = Command::new("/proc/self/exe");
         command.args(self.arguments());
-        Ok(command)
+        command
     }
 
     /// Prints the command that repeats the failure. With a directory to `keep` it in, that is one for this very program.
@@ -57,13 +58,13 @@ impl Plan {
         if let Some(dir) = keep {
             std::fs::create_dir_all(dir)?;
             let trace = File::create(dir.join(format!("seed-{}.log", self.seed)))?;
-            self.command()?.arg("--trace").stdout(trace.try_clone()?).stderr(trace).status()?;
+            self.command().arg("--trace").stdout(trace.try_clone()?).stderr(trace).status()?;
         }
         Ok(())
     }
 
     fn run(&self) -> Result<Report> {
-        let output = self.command()?.stderr(Stdio::inherit()).output()?;
+        let output = self.command().stderr(Stdio::inherit()).output()?;
         Ok(serde_json::from_slice(&output.stdout).unwrap_or_else(|_| Report {
             violation: Some(Violation {
                 check: NO_CRASH.to_owned(),
