@@ -19,6 +19,9 @@ const GROUPS_WAITING: u64 = 2;
 const HELD_BACK_FACTOR: u64 = 3;
 /// The longest flush that early acknowledgements hide at the device's full rate. Followers wait behind that much.
 const EARLY_SLACK: Duration = Duration::from_millis(250);
+/// A profile loses that slack for this long after one of its batches has waited for the device. A queue that stays full hides nothing,
+/// and lets leaders run so far ahead of their followers that producers are then stopped for seconds.
+pub const NO_EARLY_SLACK_MS: i64 = 1_000;
 /// See [`Sizes::margin_bytes`]. Clients send batches of up to a megabyte.
 pub const MARGIN_BYTES_MIN: u64 = 2 << 20;
 /// The sizes change only by more than this factor, so that measuring costs the queues nothing.
@@ -78,16 +81,18 @@ impl Sizes {
         if self.is_limited { self.group_bytes / 2 * 3 } else { u64::MAX }
     }
 
-    /// The bytes of all profiles that keep the device busy, without their [slack](Sizes::slack_bytes).
+    /// The bytes of all profiles that keep the device busy, without their *slack*: what is held back, or acknowledged early.
     pub fn due_bytes(&self) -> u64 {
         self.group_bytes * (self.max_in_flight as u64 + GROUPS_WAITING)
     }
 
-    /// The bytes of a profile that do not count as due. If producers do not wait for the flush, a longer queue is what hides a slow
-    /// one from them.
-    pub fn slack_bytes(&self, profile: &WalProfile) -> u64 {
-        let early = if profile.ack == AckMode::Durable { Duration::ZERO } else { EARLY_SLACK };
-        self.held_back_bytes(profile) + (self.bytes_per_second * early.as_secs_f64()) as u64
+    /// If producers do not wait for the flush, a queue that is longer by this much hides a slow one from them.
+    pub fn early_bytes(&self, profile: &WalProfile) -> u64 {
+        if profile.ack == AckMode::Durable {
+            0
+        } else {
+            (self.bytes_per_second * EARLY_SLACK.as_secs_f64()) as u64
+        }
     }
 
     /// The room for the records that a profile's policy still holds back.
@@ -159,8 +164,8 @@ mod tests {
         let sizes =
             Sizes { group_bytes: 1_000_000, is_limited: false, max_in_flight: 4, bytes_per_second: 100e6 };
         let patient = WalProfile { max_delay_us: 1_000_000, ..built_in()["ultra"].0.clone() };
-        assert_eq!((sizes.due_bytes(), sizes.slack_bytes(&built_in()["high"].0)), (6_000_000, 0));
-        assert_eq!(sizes.slack_bytes(&patient), 300_000_000);
+        assert_eq!((sizes.due_bytes(), sizes.held_back_bytes(&built_in()["high"].0)), (6_000_000, 0));
+        assert_eq!(sizes.held_back_bytes(&patient), 300_000_000);
     }
 
     #[test]
@@ -169,7 +174,7 @@ mod tests {
             let early = WalProfile { ack, ..built_in()["high"].0.clone() };
             let slack_bytes = |bytes_per_second| {
                 Sizes { group_bytes: 1, is_limited: false, max_in_flight: 1, bytes_per_second }
-                    .slack_bytes(&early)
+                    .early_bytes(&early)
             };
             assert_eq!([4e6, 2e9].map(slack_bytes), [1_000_000, 500_000_000]);
         }

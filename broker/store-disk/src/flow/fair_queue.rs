@@ -244,8 +244,11 @@ impl Admitting<'_> {
             }
             match self.take_room(&batch.profile, batch.size, standing.margin(margin_bytes)) {
                 Ok(()) => has_room = true,
-                Err(Obstacle::Device) => awaited.is_device_busy = true,
-                Err(Obstacle::ProfileQueue) => awaited.is_device_busy |= batch.profile.waits_for_device(),
+                Err(Obstacle::ProfileQueue) if !batch.profile.waits_for_device() => {}
+                Err(Obstacle::Device | Obstacle::ProfileQueue) => {
+                    awaited.is_device_busy = true;
+                    batch.profile.note_wait();
+                }
                 Err(Obstacle::BrokerQueue) => is_broker_queue_full = true,
                 Err(Obstacle::Brake(wait)) => awaited.brake = Some(wait.min(awaited.brake.unwrap_or(wait))),
             }

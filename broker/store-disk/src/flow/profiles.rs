@@ -1,11 +1,12 @@
 //! The WAL profiles in use on this broker. Log entries refer to them by a small index.
 
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, RwLock, RwLockReadGuard};
 
+use chronik_base_clock::steady_ms;
 use chronik_base_threads::{lock, read_lock, write_lock};
 use chronik_logic_data::flow::profile::{PolicyKind, WalProfile};
-use chronik_logic_data::flow::sizes::{MARGIN_BYTES_MIN, Sizes};
+use chronik_logic_data::flow::sizes::{MARGIN_BYTES_MIN, NO_EARLY_SLACK_MS, Sizes};
 
 use super::admission::Admission;
 use crate::metrics::{ProfileMetrics, StorageMetrics};
@@ -18,8 +19,11 @@ pub struct ProfileEntry {
     pub metrics: Arc<ProfileMetrics>,
     weight: AtomicU32,
     policy: Mutex<PolicyKind>,
-    /// [`Sizes::slack_bytes`]
-    slack_bytes: AtomicU64,
+    /// [`Sizes::held_back_bytes`] and [`Sizes::early_bytes`]
+    held_back_bytes: AtomicU64,
+    early_bytes: AtomicU64,
+    /// Until this time of the steady clock, `early_bytes` do not count. See [`NO_EARLY_SLACK_MS`].
+    no_early_slack_until_ms: AtomicI64,
     /// With this much in its queue, the profile alone keeps the device busy.
     device_bytes: AtomicU64,
 }
@@ -33,8 +37,17 @@ impl ProfileEntry {
         *lock(&self.policy)
     }
 
+    /// The bytes of its queue that do not count as due.
     pub fn slack_bytes(&self) -> u64 {
-        self.slack_bytes.load(Ordering::Relaxed)
+        let early_bytes = self.early_bytes.load(Ordering::Relaxed);
+        let has_early_slack =
+            early_bytes > 0 && steady_ms() >= self.no_early_slack_until_ms.load(Ordering::Relaxed);
+        self.held_back_bytes.load(Ordering::Relaxed) + if has_early_slack { early_bytes } else { 0 }
+    }
+
+    /// One of its batches waits for the device.
+    pub(super) fn note_wait(&self) {
+        self.no_early_slack_until_ms.store(steady_ms() + NO_EARLY_SLACK_MS, Ordering::Relaxed);
     }
 
     /// The bytes in its queue beyond its slack. `None` while it has slack left.
@@ -55,9 +68,10 @@ struct Defined {
 
 impl Defined {
     fn resize_queue(&self, sizes: Sizes) {
-        let device_bytes = sizes.due_bytes() + sizes.held_back_bytes(&self.definition);
-        self.entry.device_bytes.store(device_bytes, Ordering::Relaxed);
-        self.entry.slack_bytes.store(sizes.slack_bytes(&self.definition), Ordering::Relaxed);
+        let held_back_bytes = sizes.held_back_bytes(&self.definition);
+        self.entry.device_bytes.store(sizes.due_bytes() + held_back_bytes, Ordering::Relaxed);
+        self.entry.held_back_bytes.store(held_back_bytes, Ordering::Relaxed);
+        self.entry.early_bytes.store(sizes.early_bytes(&self.definition), Ordering::Relaxed);
     }
 }
 
@@ -118,7 +132,9 @@ impl ProfileTable {
             metrics: self.metrics.profile(name),
             weight: AtomicU32::new(definition.weight_as(name)),
             policy: Mutex::new(definition.policy),
-            slack_bytes: AtomicU64::new(0),
+            held_back_bytes: AtomicU64::new(0),
+            early_bytes: AtomicU64::new(0),
+            no_early_slack_until_ms: AtomicI64::new(i64::MIN),
             device_bytes: AtomicU64::new(u64::MAX),
         });
         let defined = Defined { entry: entry.clone(), definition: definition.clone() };

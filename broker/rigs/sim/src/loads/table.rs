@@ -115,8 +115,17 @@ pub(super) const LOADS: &[Load] = &[
     Load { name: "slow-3-quorum", bulk: &[QUORUM], ..ON_3_SLOW },
     Load { name: "slow-3-replicated", ..written_once(ON_3_SLOW, &[REPLICATED], 250) },
     Load { name: "gp3-3-large", ..written_once(ON_3_GP3, &[ONCE], 50) },
-    // At first, the leaders run ahead of their followers, and producers then wait for about a second.
-    Load { name: "gp3-3-buffered", bulk: &[BUFFERED], warm_up: ms(5_500), ..ON_3_GP3 },
+    Load { name: "gp3-3-buffered", bulk: &[BUFFERED], ..ON_3_GP3 },
+    // Until the default cache is full, no brake keeps the leaders from running ahead of their followers.
+    Load {
+        name: "gp3-3-start",
+        bulk: &[BUFFERED],
+        cache_bytes: 128 << 20,
+        warm_up: ms(500),
+        measured: ms(3_500),
+        promises: promises(0.4, 500),
+        ..ON_3_GP3
+    },
     Load { name: "gp3-3-weights", bulk: &WEIGHED, warm_up: ms(4_000), measured: ms(4_000), ..ON_3_GP3 },
     Load { name: "nvme-3-quorum", bulk: &[QUORUM], ..ON_3_NVME },
     // In a smaller cache, the runs that are being written would leave no room for the records that wait for the segment writer.

@@ -115,6 +115,19 @@ fn profiles_share_the_device_beyond_the_slack_of_early_acknowledgements() {
 }
 
 #[test]
+fn a_profile_whose_batches_wait_has_no_slack() {
+    let rig = Rig::new();
+    let definition = WalProfile { ack: AckMode::Buffered, ..built_in()["high"].0.clone() };
+    let buffered = rig.disk.flow.profiles.define("buffered", &definition).0;
+    assert_eq!(buffered.slack_bytes(), 512_000);
+
+    let _held = rig.disk.admitting().force_reserve(&buffered, Size { records: 1, bytes: 7 * MIB });
+    let mut waiting = rig.reserve(1, false, &buffered, 1, MIB);
+    assert!(rig.poll(&mut waiting).is_none());
+    assert_eq!(buffered.slack_bytes(), 0);
+}
+
+#[test]
 fn a_batch_that_is_larger_than_its_queue_is_not_overtaken_for_ever() {
     let rig = Rig::new();
     let low = rig.profile("low");
