@@ -12,6 +12,8 @@ use super::SMALL_GROUP_BYTES;
 
 /// The time over which the share of large writes is measured.
 const SHARE_PERIOD_US: f64 = 500_000.0;
+/// The time over which the highest rate is forgotten.
+const PEAK_PERIOD_US: f64 = 2_000_000.0;
 
 /// A group or a run that has become durable.
 #[derive(Clone, Copy, Debug)]
@@ -26,6 +28,7 @@ pub struct Write {
 #[derive(Debug, Default)]
 pub struct DiskEstimates {
     rate: Rate,
+    peak_bytes_per_second: f64,
     last_group_us: u64,
     /// The bytes of the runs since the last group, and the longest time of one. They show the rate when groups are tiny.
     run_bytes: u64,
@@ -51,6 +54,8 @@ impl DiskEstimates {
         let busy_us = (group.took_us + std::mem::take(&mut self.run_us)).min(since_last_us);
         self.last_group_us = self.last_group_us.max(group.ended_us);
         self.rate.add(group.bytes + std::mem::take(&mut self.run_bytes), Duration::from_micros(busy_us));
+        let aged_peak = self.peak_bytes_per_second * decay(since_last_us, PEAK_PERIOD_US);
+        self.peak_bytes_per_second = aged_peak.max(self.rate.bytes_per_second());
 
         let aged_us = self.fastest_flush_us.map_or(u64::MAX, |fastest| fastest + fastest.div_ceil(1024));
         self.fastest_flush_us = Some(aged_us.min(group.took_us));
@@ -73,13 +78,19 @@ impl DiskEstimates {
             return;
         }
         let elapsed_us = write.ended_us.saturating_sub(self.large_counted_until_us);
-        self.large_share = self.large_share(write.ended_us) + 1.0 - decay(write.took_us.min(elapsed_us));
+        self.large_share =
+            self.large_share(write.ended_us) + 1.0 - decay(write.took_us.min(elapsed_us), SHARE_PERIOD_US);
         self.large_counted_until_us += elapsed_us;
     }
 
     /// The rate of the device while it writes for the log. It is near the bandwidth only if the writes are large.
     pub fn rate(&self) -> &Rate {
         &self.rate
+    }
+
+    /// The highest [rate](Self::rate) of the last seconds, which a few slow flushes hardly change.
+    pub fn peak_bytes_per_second(&self) -> f64 {
+        self.peak_bytes_per_second
     }
 
     /// The time within which a quarter of the small groups are flushed. 0 before the first group.
@@ -94,7 +105,7 @@ impl DiskEstimates {
 
     /// The part of the recent time in which the device had large writes, whichever way they took.
     pub fn large_share(&self, now_us: u64) -> f64 {
-        self.large_share * decay(now_us.saturating_sub(self.large_counted_until_us))
+        self.large_share * decay(now_us.saturating_sub(self.large_counted_until_us), SHARE_PERIOD_US)
     }
 
     pub fn speed(&self) -> Speed {
@@ -112,9 +123,9 @@ fn towards_first_quartile(estimate: u64, value: u64) -> u64 {
     }
 }
 
-/// What remains of a share after this time.
-fn decay(elapsed_us: u64) -> f64 {
-    (-(elapsed_us as f64) / SHARE_PERIOD_US).exp()
+/// What remains of a value after this time.
+fn decay(elapsed_us: u64, period_us: f64) -> f64 {
+    (-(elapsed_us as f64) / period_us).exp()
 }
 
 /// The rate of the last dozen writes or so, without their pauses.

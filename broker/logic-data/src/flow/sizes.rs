@@ -36,6 +36,7 @@ pub struct Sizes {
     is_limited: bool,
     max_in_flight: usize,
     bytes_per_second: f64,
+    peak_bytes_per_second: f64,
 }
 
 impl Sizes {
@@ -56,6 +57,7 @@ impl Sizes {
             is_limited: limited_bytes <= usual_bytes,
             max_in_flight,
             bytes_per_second: rate.bytes_per_second(),
+            peak_bytes_per_second: disk.peak_bytes_per_second(),
         }
     }
 
@@ -66,6 +68,7 @@ impl Sizes {
         let ratios = [
             self.group_bytes as f64 / in_use.group_bytes as f64,
             self.bytes_per_second / in_use.bytes_per_second,
+            self.peak_bytes_per_second / in_use.peak_bytes_per_second,
         ];
         (self.max_in_flight, self.is_limited) != (in_use.max_in_flight, in_use.is_limited)
             || !ratios.iter().all(|ratio| (1.0 / CHANGE_FACTOR..CHANGE_FACTOR).contains(ratio))
@@ -91,7 +94,7 @@ impl Sizes {
         if profile.ack == AckMode::Durable {
             0
         } else {
-            (self.bytes_per_second * EARLY_SLACK.as_secs_f64()) as u64
+            (self.peak_bytes_per_second * EARLY_SLACK.as_secs_f64()) as u64
         }
     }
 
@@ -161,22 +164,37 @@ mod tests {
 
     #[test]
     fn a_profile_that_waits_has_room_for_what_arrives_meanwhile() {
-        let sizes =
-            Sizes { group_bytes: 1_000_000, is_limited: false, max_in_flight: 4, bytes_per_second: 100e6 };
+        let sizes = Sizes {
+            group_bytes: 1_000_000,
+            is_limited: false,
+            max_in_flight: 4,
+            bytes_per_second: 100e6,
+            peak_bytes_per_second: 100e6,
+        };
         let patient = WalProfile { max_delay_us: 1_000_000, ..built_in()["ultra"].0.clone() };
         assert_eq!((sizes.due_bytes(), sizes.held_back_bytes(&built_in()["high"].0)), (6_000_000, 0));
         assert_eq!(sizes.held_back_bytes(&patient), 300_000_000);
     }
 
     #[test]
-    fn the_slack_of_early_acknowledgements_is_a_time() {
+    fn the_slack_of_early_acknowledgements_is_a_time_that_outlasts_slow_flushes() {
         for ack in [AckMode::Buffered, AckMode::Quorum, AckMode::Replicated] {
             let early = WalProfile { ack, ..built_in()["high"].0.clone() };
-            let slack_bytes = |bytes_per_second| {
-                Sizes { group_bytes: 1, is_limited: false, max_in_flight: 1, bytes_per_second }
-                    .early_bytes(&early)
+            let mut log = Log::default();
+            saturate(&mut log, 100e6, 0);
+            let mut slack_mb_after = |slow_flushes| {
+                for _ in 0..slow_flushes {
+                    log.now_us += 100_000;
+                    log.disk.wrote_group(Write {
+                        bytes: 400_000,
+                        took_us: 100_000,
+                        ended_us: log.now_us,
+                        is_contended: true,
+                    });
+                }
+                (Sizes::of(&log.disk, None, 1).early_bytes(&early) as f64 / 1e6).round()
             };
-            assert_eq!([4e6, 2e9].map(slack_bytes), [1_000_000, 500_000_000]);
+            assert_eq!([0, 5, 100].map(&mut slack_mb_after), [25.0, 19.0, 1.0]);
         }
     }
 
