@@ -126,6 +126,15 @@ pub(super) const LOADS: &[Load] = &[
         promises: promises(0.4, 500),
         ..ON_3_GP3
     },
+    Load {
+        name: "gp3-3-throttled",
+        bulk: &[QUORUM],
+        later_disk: Some(SLOW),
+        warm_up: ms(3_000),
+        measured: ms(5_000),
+        promises: promises(0.4, 400),
+        ..ON_3_GP3
+    },
     Load { name: "gp3-3-weights", bulk: &WEIGHED, warm_up: ms(4_000), measured: ms(4_000), ..ON_3_GP3 },
     Load { name: "nvme-3-quorum", bulk: &[QUORUM], ..ON_3_NVME },
     // In a smaller cache, the runs that are being written would leave no room for the records that wait for the segment writer.
