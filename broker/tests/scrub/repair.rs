@@ -47,7 +47,7 @@ fn find(cluster: &Cluster, id: u16, text: &str) -> Result<Option<(PathBuf, u64)>
 }
 
 async fn damage(cluster: &Cluster, id: u16, text: &str) -> Result<PathBuf> {
-    let (file, at) = eventually(async || find(cluster, id, text)?.context("not in a segment")).await?;
+    eventually(async || find(cluster, id, text)?.context("not in a segment")).await?;
     // Other records take the place of this one in memory.
     cluster.shell.output("topics create filler -p 1 -r 2 -c retention.ms=1 --if-not-exists", b"")?;
     let filler = vec![0; 600_000];
@@ -55,7 +55,13 @@ async fn damage(cluster: &Cluster, id: u16, text: &str) -> Result<PathBuf> {
     for _ in 0..2 {
         eventually(async || produce(&mut cluster.client().await?, "filler", &record).await).await?;
     }
-    flip_at(&file, at).map(|()| file)
+
+    // Compaction may have replaced the file meanwhile.
+    eventually(async || {
+        let (file, at) = find(cluster, id, text)?.context("not in a segment")?;
+        flip_at(&file, at).map(|()| file)
+    })
+    .await
 }
 
 /// Stops a broker, damages the records with these texts, and starts it again.
