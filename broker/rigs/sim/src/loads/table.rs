@@ -115,7 +115,6 @@ pub(super) const LOADS: &[Load] = &[
     Load { name: "slow-3-quorum", bulk: &[QUORUM], ..ON_3_SLOW },
     Load { name: "slow-3-replicated", ..written_once(ON_3_SLOW, &[REPLICATED], 250) },
     Load { name: "gp3-3-large", ..written_once(ON_3_GP3, &[ONCE], 50) },
-    Load { name: "gp3-3-buffered", bulk: &[BUFFERED], ..ON_3_GP3 },
     // Until the default cache is full, no brake keeps the leaders from running ahead of their followers.
     Load {
         name: "gp3-3-start",
