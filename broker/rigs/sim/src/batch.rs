@@ -187,7 +187,8 @@ pub fn search(bugs: &[Bug], aimed: bool, seeds: Range<u64>) -> Result<bool> {
         let tries = if load.is_some() { 1 } else { u64::MAX };
         for (tried, seed) in (1..=tries).zip((first..seeds.end).chain(seeds.start..first)) {
             // A panic does not count: clients must be able to see the bug.
-            let plan = Plan { seed, planted: Some(*bug), mix_of: aimed.then_some(*bug), load };
+            let plan =
+                Plan { seed, planted: Some(*bug), mix_of: (aimed && load.is_none()).then_some(*bug), load };
             let violation = plan.run()?.violation;
             if let Some(crash) = violation.as_ref().filter(|violation| violation.check == NO_CRASH) {
                 plan.report_failure(crash, None)?;
