@@ -1,5 +1,6 @@
 //! Validates batches from producers, as Kafka's `LogValidator` and `UnifiedLog` do.
 
+use super::checksum::crc_of;
 use super::error::{BatchError, RecordError};
 use super::header::{
     BatchHeader, COMPRESSION_MASK, CRC_COVERS_FROM, Compression, HEADER_LEN, NO_TIMESTAMP, PRODUCER_BITS,
@@ -219,7 +220,7 @@ pub(super) fn check_crc(header: &BatchHeader, bytes: &[u8]) -> Result<(), BatchE
     let want = header.size_in_bytes();
     let covered =
         bytes.get(CRC_COVERS_FROM..want).ok_or(BatchError::Truncated { have: bytes.len(), want })?;
-    let computed = crc32c::crc32c(covered);
+    let computed = crc_of(covered);
     if computed == header.crc { Ok(()) } else { Err(BatchError::Checksum { stored: header.crc, computed }) }
 }
 

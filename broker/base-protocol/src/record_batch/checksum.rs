@@ -1,4 +1,5 @@
-//! Continues a CRC32C over a batch without reading its records, by combining it with the batch's own checksum.
+//! Computes the CRC32C of a batch, and continues another one over a batch without reading its records, by combining it with the
+//! batch's own checksum.
 //!
 //! A checksum is a polynomial, with x^0 in the highest bit. Appending `n` bytes multiplies it by x^(8n), and adds their
 //! checksum. The function of the crate `crc32c` for this takes longer than summing a large batch.
@@ -6,6 +7,8 @@
 use super::error::BatchError;
 use super::header::{BatchHeader, CRC_COVERS_FROM};
 
+/// From this size on, vector instructions are faster than the processor's instruction for CRC32C.
+const VECTOR_BYTES_MIN: usize = 1024;
 const POLYNOMIAL: u32 = 0x82f6_3b78;
 const ONE: u32 = 1 << 31;
 
@@ -19,6 +22,10 @@ const FACTORS: [u32; 32] = {
     }
     factors
 };
+
+pub(super) fn crc_of(bytes: &[u8]) -> u32 {
+    if bytes.len() < VECTOR_BYTES_MIN { crc32c::crc32c(bytes) } else { crc_fast::crc32_iscsi(bytes) }
+}
 
 const fn multiply(mut left: u32, mut right: u32) -> u32 {
     let mut product = 0;
@@ -61,6 +68,7 @@ mod tests {
             let combined = append_verified_crc(crc, &batch).unwrap();
             crc = crc32c::crc32c_append(crc, &batch);
             assert_eq!(combined, crc, "{value_bytes} bytes");
+            assert_eq!(crc_of(&batch), crc32c::crc32c(&batch), "{value_bytes} bytes");
         }
     }
 }
