@@ -7,7 +7,8 @@ use std::time::{Duration, Instant};
 use chronik_faultfs::limited::{Limits, Queue, Request};
 use chronik_faultfs::state::{BLOCK_BYTES, Ino};
 
-/// The flush of a file that has grown writes the journal's entries, and after them its commit block.
+/// The flush of a file that has grown waits for a commit of the journal: its entries, and after them its commit block. There is one
+/// commit at a time, for all files that have been written by then.
 const JOURNAL_WRITES: [Request; 2] =
     [Request::Write { bytes: 3 * BLOCK_BYTES as u64 }, Request::Write { bytes: BLOCK_BYTES as u64 }];
 
@@ -16,6 +17,15 @@ pub(super) struct Device {
     queue: Queue,
     dirty_bytes: BTreeMap<Ino, u64>,
     grown_files: BTreeSet<Ino>,
+    commit: Option<Commit>,
+}
+
+#[derive(Clone)]
+struct Commit {
+    files: BTreeSet<Ino>,
+    /// The requests that follow the one under way, and when that ends.
+    rest: &'static [Request],
+    request_ends_at: Instant,
 }
 
 impl Device {
@@ -34,8 +44,28 @@ impl Device {
         self.dirty_bytes.remove(&file).unwrap_or(0).next_multiple_of(BLOCK_BYTES as u64)
     }
 
-    /// What a flush has to write after the file's pages, one request after the other.
-    pub fn take_journal_writes(&mut self, file: Ino) -> &'static [Request] {
-        if self.grown_files.remove(&file) { &JOURNAL_WRITES } else { &[] }
+    /// How long the flush of a file whose pages are written has to wait before it asks again. `None` once the journal has the file.
+    pub fn wait_for_journal(&mut self, file: Ino, limits: Limits, now: Instant) -> Option<Duration> {
+        loop {
+            let is_committing = self.commit.as_ref().is_some_and(|commit| commit.files.contains(&file));
+            if !is_committing && !self.grown_files.contains(&file) {
+                return None;
+            }
+
+            let mut commit = self.commit.take().unwrap_or_else(|| self.begin_commit(file, now));
+            if commit.request_ends_at <= now {
+                let Some((request, rest)) = commit.rest.split_first() else { continue };
+                commit.rest = rest;
+                commit.request_ends_at = now + self.add(*request, limits, now);
+            }
+            return Some(self.commit.insert(commit).request_ends_at - now);
+        }
+    }
+
+    fn begin_commit(&mut self, flushed: Ino, now: Instant) -> Commit {
+        let is_written = |file: &Ino| *file == flushed || !self.dirty_bytes.contains_key(file);
+        let (files, others) = std::mem::take(&mut self.grown_files).into_iter().partition(is_written);
+        self.grown_files = others;
+        Commit { files, rest: &JOURNAL_WRITES, request_ends_at: now }
     }
 }

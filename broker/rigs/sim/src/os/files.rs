@@ -380,8 +380,9 @@ pub(super) fn truncate(fd: i32, size: u64) -> Result<(), Errno> {
 
 pub(super) fn flush(fd: i32) -> Result<(), Errno> {
     write_back(fd)?;
-    for request in on_device(fd, |device, _, ino| device.take_journal_writes(ino))?.unwrap_or_default() {
-        transfer(fd, *request)?;
+    let journal_wait = |now| on_device(fd, |device, limits, ino| device.wait_for_journal(ino, limits, now));
+    while let Some(time) = journal_wait(Instant::now())?.flatten() {
+        threads::sleep(time.as_nanos() as Nanos);
     }
     on_file(fd, true, |disk, file| match disk.files.attr(file.ino)?.directory {
         true => disk.files.flush_dir(file.ino),
