@@ -375,7 +375,8 @@ static OWN: &[Key] = &[
         "1",
         int(1, i32::MAX as i64, |c, n| c.replica_fetchers = n.min(FETCHERS_MAX.into()) as u8),
         "The number of connections that this broker opens to each other broker to replicate the partitions led there. \
-         Raise it if the network limits the throughput of a single connection. At most 16 are used.",
+         Raise it if the network limits the throughput of a single connection. At most 16 are used. If not set, there is one \
+         for every four CPU cores and each GiB of a memory limit, up to four.",
     ),
     key(
         "authorizer.class.name",

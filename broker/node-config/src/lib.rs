@@ -19,6 +19,7 @@ mod authentication;
 mod authorizer;
 mod check;
 mod client;
+mod cores;
 mod data_dir;
 mod environment;
 mod file;
@@ -127,6 +128,8 @@ pub struct Config {
     pub requests_max: usize,
     /// The opposite of `chronik.check.compressed.records`.
     pub trusts_batch_headers: bool,
+    /// The most batches that are decompressed at a time.
+    pub decompressions_max: u32,
     pub responses_per_connection: usize,
     /// `None`: one fewer than the cores, at least one.
     pub worker_threads: Option<usize>,
@@ -187,6 +190,8 @@ pub enum Source {
     Derived(&'static str),
     /// Derived from the memory limit of the container.
     MemoryLimit,
+    /// Derived from the number of processors.
+    Cores,
     /// Taken from the running broker, when a configuration is only checked ([`Config::check`]).
     RunningBroker,
     File(PathBuf),
@@ -202,6 +207,7 @@ impl fmt::Display for Source {
             Source::Raised(key) => write!(f, "raised for {key}"),
             Source::Derived(key) => write!(f, "derived from {key}"),
             Source::MemoryLimit => f.write_str("derived from the memory limit"),
+            Source::Cores => f.write_str("derived from the number of CPU cores"),
             Source::RunningBroker => f.write_str("the running broker"),
             Source::File(path) => write!(f, "file {}", path.display()),
             Source::Environment(name) => write!(f, "environment variable {name}"),
@@ -261,6 +267,8 @@ pub struct ProcessContext {
     pub host_name: Option<String>,
     /// The memory limit of the container, in bytes.
     pub memory_limit: Option<u64>,
+    /// The processors that the process may use; 0 if that is not known.
+    pub cores: usize,
     /// The size of a directory's file system, in bytes.
     pub disk_bytes: Option<fn(&Path) -> Option<u64>>,
 }
@@ -283,6 +291,7 @@ impl ProcessContext {
             has_data_volume: data_dir::has_volume(),
             host_name: optional(host_name.trim()),
             memory_limit: memory::limit(Path::new("/")),
+            cores: std::thread::available_parallelism().map_or(0, usize::from),
             disk_bytes: Some(memory::disk_bytes),
         }
     }
@@ -397,6 +406,7 @@ impl Config {
         if let Some(limit) = process.memory_limit {
             memory::fit(config, &mut values, limit);
         }
+        cores::fit(config, &mut values, process);
 
         // The size of the WAL may depend on its disk, which is known only when its directory is.
         config.resolve(&values, process, &mut errors);

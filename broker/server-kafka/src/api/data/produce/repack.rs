@@ -1,6 +1,6 @@
 //! Checks the records of compressed batches, and recompresses batches whose topic has another `compression.type`.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use chronik_base_protocol::compression::{Codec, DECOMPRESSED_BYTES_MAX, decompress_up_to};
@@ -25,8 +25,12 @@ const SMALL_RECORDS_BYTES: u64 = 128 << 10;
 /// A small batch may be large when decompressed. So half as much memory as requests have is divided into shares: a batch
 /// takes one, or all if it needs more. A recompressed one keeps them until it is in the WAL's queue. This also limits the
 /// number of threads that decompress.
-const SHARES: u32 = 8;
-static FREE_SHARES: Semaphore = Semaphore::const_new(SHARES as usize);
+static SHARES: OnceLock<Shares> = OnceLock::new();
+
+struct Shares {
+    count: u32,
+    free: Semaphore,
+}
 
 /// Whether the batch has to pass through [`as_stored`].
 pub fn is_needed(checked: &Checked, broker: &Config) -> bool {
@@ -62,11 +66,15 @@ pub async fn as_stored(checked: Checked, broker: &Broker) -> Result<Checked, Rej
     }
 
     let memory_bytes = DECOMPRESSED_BYTES_MAX.min(broker.config.request_memory_bytes as u64 / 2);
-    for (shares, bytes_max) in [(1, memory_bytes / u64::from(SHARES)), (SHARES, DECOMPRESSED_BYTES_MAX)] {
-        if FREE_SHARES.available_permits() < shares as usize {
+    let Shares { count, free } = SHARES.get_or_init(|| {
+        let count = broker.config.decompressions_max;
+        Shares { count, free: Semaphore::new(count as usize) }
+    });
+    for (shares, bytes_max) in [(1, memory_bytes / u64::from(*count)), (*count, DECOMPRESSED_BYTES_MAX)] {
+        if free.available_permits() < shares as usize {
             broker.metrics.network.memory_waits("decompression").inc();
         }
-        let share = FREE_SHARES.acquire_many(shares).await.ok();
+        let share = free.acquire_many(shares).await.ok();
         let job = job.clone();
         let partition = Arc::clone(partition);
         let work = move || {
