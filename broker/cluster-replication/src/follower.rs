@@ -179,7 +179,8 @@ impl Replication {
         }
 
         let share = session.unflushed_bytes_max / usize::from(session.fetcher.count);
-        session.unflushed_bytes < session.window.bytes().max(share).min(self.window_bytes_max())
+        session.unflushed_bytes
+            < session.window.bytes().max(share).max(self.flush_window()).min(self.window_bytes_max())
     }
 
     /// Builds the next request of a session from the fetcher's queue, which it empties, and updates the session's streams to

@@ -179,9 +179,19 @@ impl Replication {
 
     /// The largest window with which all fetchers together stay within their memory.
     fn window_bytes_max(&self) -> usize {
+        (self.memory_bytes / (self.all_fetchers() * WINDOWS_PER_FETCHER)).max(Window::BYTES_MIN)
+    }
+
+    /// The number of fetchers if this broker follows all others.
+    fn all_fetchers(&self) -> usize {
         let leaders = self.metadata.image().brokers().len().saturating_sub(1).max(1);
-        let windows = leaders * usize::from(self.fetchers) * WINDOWS_PER_FETCHER;
-        (self.memory_bytes / windows).max(Window::BYTES_MIN)
+        leaders * usize::from(self.fetchers)
+    }
+
+    /// A fetcher's part of the records that keep this broker's disk busy during its flushes.
+    fn flush_window(&self) -> usize {
+        let due_bytes = self.logs.disk.flow.profiles.due_bytes_max().unwrap_or(0);
+        due_bytes as usize / self.all_fetchers()
     }
 
     /// The size of a window for a request.

@@ -156,6 +156,11 @@ impl ProfileTable {
         }
     }
 
+    /// [`Sizes::due_bytes`]; `None` before the first group.
+    pub fn due_bytes_max(&self) -> Option<u64> {
+        Some(self.due_bytes_max.load(Ordering::Relaxed)).filter(|bytes| *bytes < u64::MAX)
+    }
+
     pub(super) fn margin_bytes(&self) -> u64 {
         self.margin_bytes.load(Ordering::Relaxed)
     }
