@@ -10,6 +10,8 @@ use super::estimates::DiskEstimates;
 
 /// A group and a piece.
 const BYTES_MIN: u64 = 2 * WRITE_BYTES_MIN;
+/// The first limit, to which it returns while flushes are on time.
+pub const BYTES_USUAL: u64 = 2 * BYTES_MIN;
 const BYTES_MAX: u64 = 64 << 20;
 /// Three of four flushes should end within this time, or within a few of the device's fastest ones.
 const TARGET_US: u64 = 12_000;
@@ -24,7 +26,7 @@ pub struct DeviceLimit {
 
 impl Default for DeviceLimit {
     fn default() -> DeviceLimit {
-        DeviceLimit { bytes: 2 * BYTES_MIN }
+        DeviceLimit { bytes: BYTES_USUAL }
     }
 }
 
@@ -51,7 +53,7 @@ impl DeviceLimit {
             _ if flush_us > 2 * target_us => self.bytes - 12 * step,
             _ if flush_us > target_us => self.bytes - 3 * step,
             _ if has_held_back => self.bytes + step,
-            _ => self.bytes,
+            _ => (self.bytes + step).min(BYTES_USUAL).max(self.bytes),
         };
         self.bytes = bytes.clamp(BYTES_MIN, BYTES_MAX);
     }
@@ -86,9 +88,11 @@ mod tests {
     }
 
     #[test]
-    fn an_idle_device_does_not_raise_it() {
-        let mut limit = DeviceLimit::default();
-        (0..1000).for_each(|_| limit.flushed(100, &DiskEstimates::default(), 4, false));
-        assert_eq!(limit.bytes(), DeviceLimit::default().bytes());
+    fn an_idle_device_raises_it_only_to_the_usual_size() {
+        for bytes in [BYTES_MIN, BYTES_USUAL] {
+            let mut limit = DeviceLimit { bytes };
+            (0..1000).for_each(|_| limit.flushed(100, &DiskEstimates::default(), 4, false));
+            assert_eq!(limit.bytes(), BYTES_USUAL);
+        }
     }
 }
