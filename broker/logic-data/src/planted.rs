@@ -37,6 +37,10 @@ bugs! {
     RecycleBeforeSync,
     /// The item of a run that bypasses the WAL is logged without a sync of its segment.
     ItemBeforeSync,
+    /// A direct write counts as durable without a flush.
+    DirectWriteUnflushed,
+    /// The first direct write to a file overwrites the earlier bytes of its first block with zeros.
+    LastBlockNotRead,
     /// A new segment counts without a sync of its directory.
     SegmentNameUnsynced,
     /// Bytes after the last item or checkpoint count as part of their segment.
@@ -192,6 +196,7 @@ bugs! {
     NoPacer,
     NoBrake,
     NoBypassSwitch,
+    FixedBypassThreshold,
     NoQuietTopics,
 }
 

@@ -6,6 +6,7 @@ use std::sync::LazyLock;
 
 use chronik_base_protocol::ids::BrokerId;
 use chronik_cluster_peer::TlsMode;
+use chronik_logic_data::flow::direct::DirectMode;
 use chronik_logic_data::metadata::config::table::broker_setting;
 use chronik_logic_data::metadata::config::{
     BROKER_SETTINGS, BrokerSetting, Check, ConfigKind, FixedSetting, Update,
@@ -559,6 +560,22 @@ static OWN: &[Key] = &[
         "The maximum total size of the WAL files, in bytes. While the files are full, producers wait until records \
          have been moved into segments. If a batch is larger than chronik.wal.file.bytes, the excess does not count \
          towards this limit.",
+    ),
+    key(
+        "chronik.segment.direct.writes",
+        "auto",
+        Field::OneOf {
+            names: &["auto", "always", "never"],
+            set: |c, name| {
+                c.direct_writes = match name {
+                    "always" => DirectMode::Always,
+                    "never" => DirectMode::Never,
+                    _ => DirectMode::Auto,
+                }
+            },
+        },
+        "Whether large writes to segments bypass the page cache, which saves processor time. With auto, they do while the \
+         broker stores more than 200 MB/s, except for partitions whose segments are being read.",
     ),
     key(
         "chronik.tail.cache.bytes",

@@ -45,6 +45,7 @@ pub use authentication::Authentication;
 pub use check::check_file;
 use chronik_base_protocol::ids::BrokerId;
 use chronik_cluster_peer::TlsMode;
+use chronik_logic_data::flow::direct::DirectMode;
 use chronik_logic_data::flow::profile::WalProfile;
 use chronik_logic_data::metadata::LocalConfig;
 use chronik_logic_data::metadata::config::table::broker_setting;
@@ -121,6 +122,7 @@ pub struct Config {
     pub wal_file_bytes: u64,
     pub wal_size_bytes: u64,
     pub metadata_limits: chronik_logic_data::metadata::MetadataLimits,
+    pub direct_writes: DirectMode,
     pub tail_cache_bytes: usize,
     pub request_memory_bytes: usize,
     pub fetch_memory_bytes: usize,

@@ -109,7 +109,8 @@ fn walk(path: &Path, sink: &mut dyn FnMut(u64, &BatchHeader, &Bytes) -> Result<(
         summary.bytes = at + batch.len() as u64;
         sink(at, header, batch).map(|()| true)
     })?;
-    summary.damage = damage.map(|damage| damage.to_string());
+    summary.damage =
+        damage.filter(|damage| !segments::is_padding(path, damage.at)).map(|damage| damage.to_string());
     Ok(summary)
 }
 
@@ -234,7 +235,7 @@ fn verify_file(path: &Path, out: &mut dyn Write) -> Result<Condition> {
 
     let mut records = 0;
     let mut undecodable = None;
-    let verified = segments::verify_file(path, &extent, &mut |header, batch| {
+    let mut verified = segments::verify_file(path, &extent, &mut |header, batch| {
         records += u64::from(header.record_count.unsigned_abs());
         if let Err(e) = records_of(header, batch) {
             undecodable.get_or_insert(e);
@@ -242,6 +243,7 @@ fn verify_file(path: &Path, out: &mut dyn Write) -> Result<Condition> {
         Ok::<_, io::Error>(())
     })?;
 
+    verified.damaged.pop_if(|last| segments::is_padding(path, last.at));
     for stretch in &verified.damaged {
         writeln!(out, "damaged  {}: {stretch}", path.display())?;
     }

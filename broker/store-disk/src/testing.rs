@@ -19,6 +19,7 @@ use chronik_logic_controller::{
     Intent, NewTopic, Registration, TopicRef, create_topics, delete_topics, register_broker,
 };
 use chronik_logic_data::feature_level::FEATURE_LEVEL;
+use chronik_logic_data::flow::direct::DirectMode;
 use chronik_logic_data::log::{ProducerBudget, Until};
 use chronik_logic_data::metadata::{
     ConfigResource, LocalConfig, MetadataDelta, MetadataImage, MetadataRecord, TopicConfig,
@@ -33,6 +34,7 @@ use crate::handle::{Logs, PartitionHandle};
 use crate::logs::{self, LogManager};
 use crate::metrics::StorageMetrics;
 use crate::partition::disk::Disk;
+use crate::partition::disk::direct_writes::DirectWrites;
 use crate::partition::disk::observer::DataObserver;
 use crate::partition::waiting::Waiter;
 use crate::partition::{Accepted, Partition, Refused, Settings};
@@ -102,6 +104,8 @@ pub struct TestStorage {
     wal_file_bytes: u64,
     tail_bytes: usize,
     starts: u32,
+    /// From the next start on.
+    pub direct_mode: DirectMode,
     topics: u128,
     image: MetadataImage,
     clock: Arc<AtomicI64>,
@@ -139,6 +143,7 @@ impl TestStorage {
             wal_file_bytes,
             tail_bytes,
             starts: 0,
+            direct_mode: DirectMode::Always,
             topics: 0,
             image: MetadataImage::empty(Arc::new(local)),
             clock: Arc::new(AtomicI64::new(1_700_000_000_000)),
@@ -563,6 +568,7 @@ impl TestStorage {
         let (wal, recovered) = logs::open(&data_dir, options, memory).unwrap().split();
         let wal = wal.start(observer.clone()).unwrap();
         let mut disk = Disk::new(wal, &observer, data_dir, wal_dir, self.tail_bytes, 0, Arc::default());
+        disk.direct_writes = DirectWrites::new(self.direct_mode);
         let clock = self.clock.clone();
         disk.clock = Box::new(move || clock.load(Ordering::Relaxed).into());
         let disk = Arc::new(disk);

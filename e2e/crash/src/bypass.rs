@@ -10,7 +10,7 @@ use crate::batch::{Record, Writer, encode};
 use crate::faults::{TestEnv, wait_until};
 use crate::kafka::Connection;
 use crate::process::{Broker, Spec};
-use crate::rounds::BYPASS;
+use crate::rounds::{BYPASS, CACHED_BYPASS};
 use crate::unreadable::oldest_segment;
 
 const TOPIC: &str = "large";
@@ -67,10 +67,15 @@ impl Log {
     }
 }
 
-/// Small, large, power cut, a failed flush, power cut: what cleans up after the failure must spare what only an item vouches for.
 pub fn failing_flush(env: &TestEnv) -> Result<String> {
+    failing_flush_with(env, &CACHED_BYPASS).context("through the page cache")?;
+    failing_flush_with(env, &BYPASS).context("with direct writes")
+}
+
+/// Small, large, power cut, a failed flush, power cut: what cleans up after the failure must spare what only an item vouches for.
+fn failing_flush_with(env: &TestEnv, settings: &[(&str, &str)]) -> Result<String> {
     let (mounted, spec) = env.on_mount()?;
-    let spec = spec.with_all(&BYPASS);
+    let spec = spec.with_all(settings);
     let cut_power = |log: &mut Log| {
         mounted.state().lock().cut(CutMode::Forget, env.seed);
         log.running.kill()?;
@@ -83,6 +88,7 @@ pub fn failing_flush(env: &TestEnv) -> Result<String> {
     let mut log = Log::start(&spec)?;
     log.produce(&[SMALL, LARGE])?;
     ensure!(log.running.bypassed_bytes() > LARGE as u64, "the large batch has not bypassed the log");
+    ensure!((log.running.direct_bytes() > 0) == (settings == BYPASS), "it was written in the other way");
     cut_power(&mut log).context("after the first power cut")?;
 
     let segment = std::fs::metadata(oldest_segment(&spec.data_dir)?)?.ino();
@@ -109,6 +115,9 @@ pub fn damaged_run(env: &TestEnv) -> Result<String> {
     log.produce(&[SMALL, LARGE, SMALL])?;
     log.running.kill()?;
     ensure!(verify()?.status.success(), "an intact log is called damaged");
+    let segments =
+        Command::new(&env.binary).args(["segment", "verify"]).arg(spec.data_dir.join("topics")).output()?;
+    ensure!(segments.status.success(), "the zeros after a direct write are called damage");
 
     let segment = std::fs::OpenOptions::new().write(true).open(oldest_segment(&spec.data_dir)?)?;
     segment.write_all_at(b"x", LARGE as u64 / 2)?;

@@ -21,6 +21,8 @@ pub struct Coverage {
     cleaner_passes: u64,
     /// Bytes that were written only to segments.
     bypassed_bytes: u64,
+    /// Bytes that were written to segments without the page cache.
+    direct_bytes: u64,
     /// Segments that were seen, by their partition's directory and base offset.
     segments: BTreeSet<(PathBuf, String)>,
     starts_by_size: u64,
@@ -43,6 +45,7 @@ impl Coverage {
         // A broker that has exited by itself is reported elsewhere.
         self.cleaner_passes += running.metric("chronik_cleaner_passes_total").unwrap_or(0);
         self.bypassed_bytes += running.bypassed_bytes();
+        self.direct_bytes += running.direct_bytes();
         self.add_segments(&running.spec().data_dir.join("topics"));
     }
 
@@ -87,6 +90,7 @@ impl Coverage {
         let all = [
             self.cleaner_passes,
             self.bypassed_bytes,
+            self.direct_bytes,
             self.rolls() as u64,
             self.starts_by_size,
             self.starts_by_request,
@@ -106,10 +110,11 @@ impl fmt::Display for Coverage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "{} bytes have bypassed the WAL, {} passes of compaction, {} segments rolled, log starts moved {} times by size and {} times by \
+            "{} bytes have bypassed the WAL and {} the page cache, {} passes of compaction, {} segments rolled, log starts moved {} times by size and {} times by \
              DeleteRecords, {} tombstones expired; {} transactions committed, {} aborted, {} in doubt, \
              {} fenced producers rejected, {} offset commits, {} of former members rejected",
             self.bypassed_bytes,
+            self.direct_bytes,
             self.cleaner_passes,
             self.rolls(),
             self.starts_by_size,
@@ -136,6 +141,7 @@ mod tests {
         let all = Coverage {
             cleaner_passes: 1,
             bypassed_bytes: 1,
+            direct_bytes: 1,
             segments,
             starts_by_size: 1,
             starts_by_request: 1,
@@ -148,7 +154,7 @@ mod tests {
             stale_commits_rejected: 1,
         };
         all.check(ROUNDS).unwrap();
-        let mut without = [(); 10].map(|()| all.clone());
+        let mut without = [(); 11].map(|()| all.clone());
         without[0].cleaner_passes = 0;
         _ = without[1].segments.pop_first();
         without[2].starts_by_size = 0;
@@ -159,6 +165,7 @@ mod tests {
         without[7].offset_commits = 0;
         without[8].stale_commits_rejected = 0;
         without[9].bypassed_bytes = 0;
+        without[10].direct_bytes = 0;
         for coverage in without {
             assert!(coverage.check(ROUNDS).is_err(), "{coverage}");
             coverage.check(1).unwrap();

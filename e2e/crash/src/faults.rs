@@ -157,7 +157,7 @@ fn disk_fills_up(env: &TestEnv, left: u64, settings: &[(&str, &str)]) -> Result<
     running.create_topics()?;
     let mut load = Load::new(env);
     let refused = load.run(&spec, |signals| {
-        wait_until("batches bypass the log", || settings != BYPASS || running.bypassed_bytes() > 0)?;
+        wait_for_bypass(&running, settings)?;
         fill_disk(&mounted, left, signals)?;
         running.check_alive()?;
         if left > 0 {
@@ -178,6 +178,11 @@ fn disk_fills_up(env: &TestEnv, left: u64, settings: &[(&str, &str)]) -> Result<
     let restarted = spec.start()?;
     load.verify(&restarted).context("after the restart")?;
     Ok(format!("{refused} requests rejected, {} records kept", load.journal.acked_records()))
+}
+
+fn wait_for_bypass(running: &Broker, settings: &[(&str, &str)]) -> Result<()> {
+    let has_bypassed = || running.bypassed_bytes() > 0 && running.direct_bytes() > 0;
+    wait_until("batches bypass the log and the page cache", || settings != BYPASS || has_bypassed())
 }
 
 /// The operation that fails.
@@ -205,7 +210,7 @@ fn failing_disk(env: &TestEnv, engine: &str, failure: Failure, settings: &[(&str
     let mut load = Load::new(env);
     let status = load.run(&spec, |_| {
         running.check_engine()?;
-        wait_until("batches bypass the log", || settings != BYPASS || running.bypassed_bytes() > 0)?;
+        wait_for_bypass(&running, settings)?;
         fail(mounted.state(), failure);
         running.wait_exit()
     })?;

@@ -209,6 +209,11 @@ impl Broker {
         bytes.unwrap_or_default() as u64
     }
 
+    /// Likewise, the bytes that were written to segments without the page cache.
+    pub fn direct_bytes(&self) -> u64 {
+        self.metric("chronik_log_direct_written_bytes_total").unwrap_or(0)
+    }
+
     /// Checks that the commit groups so far were written by the engine that is to be tested.
     ///
     /// # Errors

@@ -54,8 +54,11 @@ const IN_FLIGHT_BY_ROUND: [&str; 4] = ["1", "4", "1", "auto"];
 pub const FREQUENT_CLEANUP: [(&str, &str); 2] =
     [("log.retention.check.interval.ms", "100"), ("log.cleaner.backoff.ms", "100")];
 
-/// Settings with which the larger batches of the load bypass the write-ahead log, and the others do not.
-pub const BYPASS: [(&str, &str); 2] =
+/// Settings with which the larger batches of the load bypass the write-ahead log and the page cache, and the others do not.
+pub const BYPASS: [(&str, &str); 3] =
+    [CACHED_BYPASS[0], CACHED_BYPASS[1], ("chronik.segment.direct.writes", "always")];
+/// The same through the page cache.
+pub const CACHED_BYPASS: [(&str, &str); 2] =
     [("chronik.wal.bypass", "always"), ("chronik.wal.bypass.bytes", "1000")];
 
 /// A run: one data directory through many crashes.
@@ -161,15 +164,17 @@ impl Run {
 
     /// In two rounds of three, retention and compaction run all the time. In the third, most records are only in the
     /// write-ahead log; and always where flushes are skipped, since segments are synced even then. In the second and third of
-    /// four rounds, batches bypass the log.
+    /// four rounds, batches bypass the log: first with direct writes, then without.
     fn spec_for_round(&self, round: u64) -> Spec {
         let uses_segments = !self.spec.no_flush && self.spec.command.is_none();
         let mut spec = self.spec.clone();
         if uses_segments && round % 3 != 2 {
             spec = spec.with_all(&FREQUENT_CLEANUP);
         }
-        if uses_segments && matches!(round % 4, 1 | 2) {
-            spec = spec.with_all(&BYPASS);
+        match round % 4 {
+            1 if uses_segments => spec = spec.with_all(&BYPASS),
+            2 if uses_segments => spec = spec.with_all(&CACHED_BYPASS),
+            _ => {}
         }
 
         if spec.settings.iter().any(|setting| setting.starts_with(IN_FLIGHT)) {

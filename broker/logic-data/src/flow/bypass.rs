@@ -6,6 +6,8 @@ use super::profile::PolicyKind;
 use super::quiet::{Allowance, RecentBytes};
 use crate::simulated_bug;
 
+/// The size from which a run may bypass the log, unless that is set or [lowered](super::threshold).
+pub const RUN_BYTES_USUAL: u64 = 128 << 10;
 /// Large writes that take this share of the time would take more than half of the disk if they were written twice.
 const SHARE_HIGH: f64 = 0.3;
 /// Once bandwidth is lacking, it stays so down to this share.
@@ -25,9 +27,9 @@ pub enum BypassMode {
 #[derive(Clone, Copy, Debug)]
 pub struct Conditions {
     pub mode: BypassMode,
-    /// `chronik.wal.bypass.bytes`
+    /// The threshold.
     pub bytes_min: u64,
-    /// Whether the log shares its device with the segments, and the [switch](BypassSwitch) is on.
+    /// Whether the log shares its device with the segments, and the [switch](BypassSwitch) is on or the threshold is lowered.
     pub lacks_bandwidth: bool,
 }
 

@@ -8,10 +8,11 @@ use std::time::Duration;
 
 pub use self::speed::Speed;
 use self::speed::SpeedEstimate;
-use super::SMALL_GROUP_BYTES;
+use super::{HIGH_BYTES_PER_SECOND, SMALL_GROUP_BYTES};
 
-/// The time over which the share of large writes is measured.
+/// The time over which the share of large writes and the stored rate are measured.
 const SHARE_PERIOD_US: f64 = 500_000.0;
+const FAST_FLUSH_US: u64 = 200;
 /// The time over which the highest rate is forgotten.
 const PEAK_PERIOD_US: f64 = 2_000_000.0;
 
@@ -35,6 +36,11 @@ pub struct DiskEstimates {
     run_us: u64,
     usual_flush_us: u64,
     fastest_flush_us: Option<u64>,
+    fastest_ever_us: Option<u64>,
+    /// In bytes per second, and the bytes that it does not include yet.
+    stored_rate: f64,
+    copied_bytes: u64,
+    backlog_bytes: i64,
     large_share: f64,
     large_counted_until_us: u64,
     speed: SpeedEstimate,
@@ -48,9 +54,19 @@ impl DiskEstimates {
         self.count_large(run);
     }
 
+    /// Counts bytes that were copied from the log to segments.
+    pub fn copied(&mut self, bytes: u64) {
+        self.copied_bytes += bytes;
+        self.backlog_bytes -= bytes as i64;
+    }
+
     pub fn wrote_group(&mut self, group: Write) {
-        // Writes that were in flight together have shared the device's time.
         let since_last_us = group.ended_us.saturating_sub(self.last_group_us);
+        let stored_bytes = (group.bytes + std::mem::take(&mut self.copied_bytes)) / 2 + self.run_bytes;
+        self.count_stored(stored_bytes, since_last_us);
+        self.backlog_bytes += group.bytes as i64;
+
+        // Writes that were in flight together have shared the device's time.
         let busy_us = (group.took_us + std::mem::take(&mut self.run_us)).min(since_last_us);
         self.last_group_us = self.last_group_us.max(group.ended_us);
         self.rate.add(group.bytes + std::mem::take(&mut self.run_bytes), Duration::from_micros(busy_us));
@@ -59,6 +75,7 @@ impl DiskEstimates {
 
         let aged_us = self.fastest_flush_us.map_or(u64::MAX, |fastest| fastest + fastest.div_ceil(1024));
         self.fastest_flush_us = Some(aged_us.min(group.took_us));
+        self.fastest_ever_us = Some(self.fastest_ever_us.unwrap_or(u64::MAX).min(group.took_us));
 
         let is_small = group.bytes <= SMALL_GROUP_BYTES;
         // Any first guess is better than none.
@@ -70,6 +87,13 @@ impl DiskEstimates {
         } else {
             self.count_large(group);
         }
+    }
+
+    fn count_stored(&mut self, bytes: u64, elapsed_us: u64) {
+        let elapsed_us = elapsed_us.max(1);
+        let latest_rate = bytes as f64 * 1e6 / elapsed_us as f64;
+        self.stored_rate =
+            latest_rate + (self.stored_rate - latest_rate) * decay(elapsed_us, SHARE_PERIOD_US);
     }
 
     /// A lone producer keeps any device busy, so its writes do not count. Those that overlap count once.
@@ -103,9 +127,36 @@ impl DiskEstimates {
         self.fastest_flush_us.unwrap_or(0)
     }
 
+    /// The fastest flush since the start, which no load can change for the worse. 0 before the first group.
+    pub fn fastest_ever_us(&self) -> u64 {
+        self.fastest_ever_us.unwrap_or(0)
+    }
+
+    /// Whether the device can flush as fast as local NVMe does.
+    pub fn has_fast_flushes(&self) -> bool {
+        self.fastest_ever_us.is_some_and(|us| us <= FAST_FLUSH_US)
+    }
+
+    /// The bytes per second that have recently been stored for good, with pauses. Each of two writes of a record counts half. So on
+    /// a saturated disk, it does not depend on how the log and the segment writer share the time.
+    pub fn stored_rate(&self) -> f64 {
+        self.stored_rate
+    }
+
     /// The part of the recent time in which the device had large writes, whichever way they took.
     pub fn large_share(&self, now_us: u64) -> f64 {
         self.large_share * decay(now_us.saturating_sub(self.large_counted_until_us), SHARE_PERIOD_US)
+    }
+
+    /// The bytes of the log that were not copied to segments. Only a decrease means something, since padding is never copied.
+    pub fn backlog_bytes(&self) -> i64 {
+        self.backlog_bytes
+    }
+
+    /// Until when the stored rate stays above [`HIGH_BYTES_PER_SECOND`] if nothing more is written.
+    pub fn has_high_rate_until_us(&self) -> u64 {
+        let excess = self.stored_rate / HIGH_BYTES_PER_SECOND as f64;
+        if excess > 1.0 { self.last_group_us + (SHARE_PERIOD_US * excess.ln()) as u64 } else { 0 }
     }
 
     pub fn speed(&self) -> Speed {

@@ -20,6 +20,11 @@ pub const TURN_TIME: Duration = Duration::from_millis(50);
 /// The bounds of a turn. Until it ends, its records count twice as used space.
 const TURN_BYTES_MIN: usize = 2 << 20;
 pub const TURN_BYTES_MAX: usize = 8 << 20;
+/// At a [high rate](super::HIGH_BYTES_PER_SECOND), a turn is one piece that takes this long, and has at least this size.
+const STREAM_PIECE_TIME: Duration = Duration::from_millis(1);
+const STREAM_PIECE_BYTES_MIN: usize = 1 << 20;
+/// Under full pressure, the turns of this time overlap there.
+const STREAM_OVERLAP_TIME_MAX: Duration = Duration::from_millis(10);
 
 /// How far background work is behind.
 ///
@@ -75,7 +80,12 @@ impl Pressure {
         simulated_bug!(NoPacer => return PIECE_BYTES_MAX);
         let usual = (rate.bytes_in(flush_time * FLUSHES_PER_WRITE) as usize)
             .clamp(WRITE_BYTES_MIN as usize, PIECE_BYTES_MAX);
-        usual + ((PIECE_BYTES_MAX - usual) as f64 * self.excess().min(1.0).powi(2)) as usize
+        self.grow(usual, PIECE_BYTES_MAX)
+    }
+
+    /// A size between `usual` and `most`.
+    fn grow(self, usual: usize, most: usize) -> usize {
+        usual + (most.saturating_sub(usual) as f64 * self.excess().min(1.0).powi(2)) as usize
     }
 
     /// The smallest piece of the segment writer, if it works within the last `window` bytes of the log. Without pauses,
@@ -83,6 +93,27 @@ impl Pressure {
     pub fn piece_bytes_min(self, window: u64) -> usize {
         let share = if self.is_high() { window >> 10 } else { 0 };
         share.clamp(WRITE_BYTES_MIN, PIECE_BYTES_MAX as u64) as usize
+    }
+}
+
+/// The sizes of a segment writer that *streams*. At a high rate, pauses would only make it catch up in bursts, during which the log
+/// stands still. So it works all the time, and gives the device just enough to fill the gaps between the log's groups.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Stream {
+    pub piece_bytes: usize,
+    pub overlapping_bytes: usize,
+}
+
+impl Stream {
+    /// `window` is the memory for records. Direct writes copy them once more.
+    pub fn of(rate: &Rate, pressure: Pressure, window: u64) -> Stream {
+        let usual =
+            (rate.bytes_in(STREAM_PIECE_TIME) as usize).clamp(STREAM_PIECE_BYTES_MIN, PIECE_BYTES_MAX);
+        let most = (rate.bytes_in(STREAM_OVERLAP_TIME_MAX).min(window / 16) as usize).max(TURN_BYTES_MAX);
+        Stream {
+            piece_bytes: pressure.grow(usual, PIECE_BYTES_MAX),
+            overlapping_bytes: pressure.grow(2 * usual, most),
+        }
     }
 }
 
@@ -120,6 +151,16 @@ mod tests {
         assert_eq!(Pressure(0.5).piece_bytes_min(2 << 30), 2 << 20);
         assert_eq!(Pressure(0.4).piece_bytes_min(2 << 30), WRITE_BYTES_MIN as usize);
         assert_eq!(Pressure::FULL.piece_bytes_min(128 << 20), WRITE_BYTES_MIN as usize);
+    }
+
+    #[test]
+    fn a_stream_keeps_two_pieces_in_the_device_until_it_is_behind() {
+        let mib = |mib_per_second, pressure, window_mib| {
+            let stream = Stream::of(&rate(mib_per_second), pressure, window_mib * MIB);
+            [stream.piece_bytes >> 20, stream.overlapping_bytes >> 20]
+        };
+        assert_eq!([mib(500, Pressure::HIGH, 128), mib(7000, Pressure::HIGH, 128)], [[1, 2], [4, 8]]);
+        assert_eq!([mib(7000, Pressure::FULL, 64), mib(7000, Pressure::FULL, 2048)], [[4, 8], [4, 70]]);
     }
 
     #[test]

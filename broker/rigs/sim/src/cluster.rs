@@ -136,6 +136,8 @@ impl Cluster {
             ("chronik.wal.flush.mode", one_of(&["dsync", "fdatasync"])),
             ("chronik.wal.in.flight", one_of(&["1", "auto", "4"])),
             ("num.replica.fetchers", one_of(&["1", "1", "2", "3"])),
+            // Writes below the threshold of the bypass use the page cache, so that both ways mix within a file.
+            ("chronik.segment.direct.writes", one_of(&["always", "always", "never"])),
         ]);
         if mix.has(Feature::Links) {
             settings.extend(AUTHORIZER.map(|(name, value)| (name, value.to_string())));

@@ -23,7 +23,7 @@ const OF_DAMAGE: [Bug; 3] =
     [Bug::RestartedBrokersLeaveAlone, Bug::StateNotRebuilt, Bug::ReplayedRunsDiscarded];
 
 /// Each loop of flow control, and the [load](crate::loads) that breaks a promise without it.
-const LOOPS: [(Bug, &str); 9] = [
+const LOOPS: [(Bug, &str); 10] = [
     (Bug::NoAdaptiveDelay, "gp3-1-requests"),
     (Bug::NoSpeedEstimate, "gp3-1-light"),
     (Bug::NoModeComparison, "gp3-1-requests"),
@@ -32,6 +32,7 @@ const LOOPS: [(Bug, &str); 9] = [
     (Bug::NoPacer, "gp3-1-moderate"),
     (Bug::NoBrake, "gp3-1-wide"),
     (Bug::NoBypassSwitch, "gp3-1-large"),
+    (Bug::FixedBypassThreshold, "narrow-1"),
     (Bug::NoQuietTopics, "slow-1-rare-batch"),
 ];
 
@@ -82,9 +83,11 @@ pub fn mix_for(bug: Bug) -> Mix {
         | Bug::RecycleBeforeSync
         | Bug::AnswerDuplicatesEarly
         | Bug::SnapshotAheadOfLog => (&[SingleBroker, TinyLogs], &[PowerLoss, HungDisk]),
-        Bug::ItemBeforeSync | Bug::SegmentNameUnsynced | Bug::TornTailServed => {
-            (&[SingleBroker, Bypass], &[PowerLoss])
-        }
+        Bug::ItemBeforeSync
+        | Bug::DirectWriteUnflushed
+        | Bug::LastBlockNotRead
+        | Bug::SegmentNameUnsynced
+        | Bug::TornTailServed => (&[SingleBroker, Bypass], &[PowerLoss]),
         Bug::CheckpointAheadOfItem => (&[SingleBroker, Bypass, Compaction, Transactions], &[HungDisk]),
         Bug::ParseStaleGroups | Bug::ServeUnflushed => (&[SingleBroker], &[PowerLoss, Kill]),
         Bug::DropTombstonesEarly | Bug::SwapWithoutDirSync | Bug::DeleteBeforeLogged => {
@@ -157,6 +160,7 @@ pub fn mix_for(bug: Bug) -> Mix {
         | Bug::NoPacer
         | Bug::NoBrake
         | Bug::NoBypassSwitch
+        | Bug::FixedBypassThreshold
         | Bug::NoQuietTopics => (&[], &[]),
         Bug::RestartedBrokersLeaveAlone => (&[], &[]),
         Bug::StateNotRebuilt | Bug::ReplayedRunsDiscarded => (&[SingleBroker], &[]),

@@ -16,6 +16,7 @@ use chronik_store_disk::directory::identity::DirIdentity;
 use chronik_store_disk::flow::admission::Admission;
 use chronik_store_disk::logs::{self, LogManager, ReplayMemory};
 use chronik_store_disk::partition::disk::Disk;
+use chronik_store_disk::partition::disk::direct_writes::DirectWrites;
 use chronik_store_disk::partition::disk::observer::DataObserver;
 use chronik_store_disk::wal::{WalOptions, Workers};
 use tokio::sync::watch;
@@ -158,7 +159,7 @@ fn open_logs(
     let replayed_bytes = wal.recovered.replayed_bytes;
     let wal = wal.start(observer.clone())?;
 
-    let disk = Arc::new(Disk::new(
+    let mut disk = Disk::new(
         wal,
         observer,
         config.data_dir.clone(),
@@ -166,9 +167,10 @@ fn open_logs(
         config.tail_cache_bytes,
         config.disk_reserve_bytes,
         clock,
-    ));
+    );
+    disk.direct_writes = DirectWrites::new(config.direct_writes);
     let image = metadata.image();
-    let logs = LogManager::start(config.broker_id, disk, partitions, &image)?;
+    let logs = LogManager::start(config.broker_id, Arc::new(disk), partitions, &image)?;
     Ok(RecoveredLogs { logs, replayed_bytes, image })
 }
 

@@ -6,6 +6,7 @@ use chronik_logic_data::flow::device_limit::DeviceLimit;
 use chronik_logic_data::flow::estimates::{DiskEstimates, Write};
 use chronik_logic_data::flow::quiet::{Allowance, QuietWriter};
 use chronik_logic_data::flow::sizes::Sizes;
+use chronik_logic_data::flow::threshold::{Load, Threshold};
 
 use super::signals::{Readings, Signals};
 
@@ -15,6 +16,8 @@ pub(crate) struct GroupWritten {
     pub write: Write,
     pub end: WalPosition,
     pub waiting_bytes: u64,
+    /// Whether batches wait at admission.
+    pub has_waiters: bool,
     pub max_in_flight: usize,
 }
 
@@ -24,6 +27,7 @@ pub(crate) struct Feedback {
     quiet: QuietWriter,
     device_limit: DeviceLimit,
     bypass: BypassSwitch,
+    threshold: Threshold,
     sizes: Option<Sizes>,
     /// The bytes of all runs that have bypassed the log since the start.
     bypassed_bytes: u64,
@@ -42,6 +46,7 @@ impl Feedback {
             self.disk.wrote_run(*run);
             self.bypassed_bytes += run.bytes;
         }
+        self.disk.copied(signals.take_copied());
         self.disk.wrote_group(group.write);
 
         let now_us = group.write.ended_us;
@@ -54,6 +59,17 @@ impl Feedback {
             self.device_limit.flushed(group.write.took_us, &self.disk, group.max_in_flight, has_held_back);
         }
 
+        let load = Load { has_waiters: group.has_waiters, is_replicated: signals.has_followed() };
+        let lowered_run_bytes = self.threshold.follow(&self.disk, load, now_us);
+        if lowered_run_bytes != signals.lowered_run_bytes() {
+            let bytes_per_second = self.disk.stored_rate() as u64;
+            tracing::debug!(
+                lowered_to = lowered_run_bytes,
+                bytes_per_second,
+                "the threshold of the bypass has changed"
+            );
+        }
+
         signals.publish(Readings {
             group_ended_us: now_us,
             usual_flush_us: self.disk.usual_flush_us(),
@@ -61,6 +77,9 @@ impl Feedback {
             device_limit: self.device_limit.bytes(),
             has_quiet_until_us: now_us + quiet_for_us,
             lacks_bandwidth_until_us: self.bypass.follow(&self.disk, now_us),
+            lowered_run_bytes,
+            has_high_rate_until_us: self.disk.has_high_rate_until_us(),
+            has_fast_flushes: self.disk.has_fast_flushes(),
             allowance: Allowance::at(WalPosition(group.end.0 + self.bypassed_bytes), now_us),
         });
 

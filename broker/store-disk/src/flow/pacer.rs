@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use chronik_base_threads::lock;
 use chronik_logic_data::flow::estimates::Rate;
 use chronik_logic_data::flow::pacing::{PAUSE_MAX, Pressure};
+use chronik_logic_data::flow::{SLOW_FLUSH_US, device_limit};
 
 use super::signals::Signals;
 use super::transfers::{Transfer, Transfers};
@@ -56,6 +57,16 @@ impl Pacer {
     /// Blocks until the device limit has room for a read of this size. The caller must hold no lock.
     pub fn begin_read(&self, bytes: u64) -> Transfer<'_> {
         self.begin(&self.reads, bytes, |_| self.device_limit())
+    }
+
+    /// Whether the kernel may read ahead of a sequential reader. It may request megabytes at once, which nothing here can count, and
+    /// behind which a flush would wait for long on a slow disk.
+    pub fn allows_read_ahead(&self) -> bool {
+        let is_idle = self.signals.device_limit().is_none() && !self.has_foreground();
+        let is_fast =
+            self.signals.has_high_rate() || self.signals.usual_flush() < Duration::from_micros(SLOW_FLUSH_US);
+        let are_flushes_late = self.device_limit() < device_limit::BYTES_USUAL;
+        is_idle || (is_fast && !are_flushes_late)
     }
 
     /// Like [`Pacer::begin_read`], for a run that bypasses the log. Without a quiet topic, the device gets a part of all runs.
@@ -197,6 +208,27 @@ mod tests {
         let first = lock(&pacer.rested_at).unwrap();
         pacer.pause_after(worked, Pressure::NONE);
         assert!(lock(&pacer.rested_at).unwrap() >= first + 4 * worked);
+    }
+
+    #[test]
+    fn the_kernel_reads_ahead_only_where_that_delays_no_flush() {
+        let allows = |has_quiet: bool, usual_flush_us, device_limit| {
+            let pacer = Pacer::default();
+            let has_quiet_until_us = if has_quiet { u64::MAX } else { 0 };
+            pacer.signals.publish(Readings {
+                usual_flush_us,
+                device_limit,
+                has_quiet_until_us,
+                ..Readings::default()
+            });
+            let while_idle = pacer.allows_read_ahead();
+            pacer.note_foreground();
+            [while_idle, pacer.allows_read_ahead()]
+        };
+        assert_eq!(allows(false, 1_000, 1 << 20), [true, false]);
+        assert_eq!(allows(true, 1_000, 1 << 20), [false; 2]);
+        assert_eq!(allows(true, 100, 1 << 20), [true; 2]);
+        assert_eq!(allows(true, 100, 512 << 10), [false; 2]);
     }
 
     #[test]

@@ -20,6 +20,9 @@ pub(super) struct Readings {
     pub device_limit: u64,
     pub has_quiet_until_us: u64,
     pub lacks_bandwidth_until_us: u64,
+    pub lowered_run_bytes: Option<u64>,
+    pub has_high_rate_until_us: u64,
+    pub has_fast_flushes: bool,
     pub allowance: Allowance,
 }
 
@@ -32,11 +35,18 @@ pub struct Signals {
     device_limit: AtomicU64,
     has_quiet_until_us: AtomicU64,
     lacks_bandwidth_until_us: AtomicU64,
+    lowered_run_bytes: AtomicU64,
+    has_high_rate_until_us: AtomicU64,
+    has_fast_flushes: AtomicBool,
     allowance: AtomicU64,
     /// Whether the device limit has limited any work since the WAL thread last asked.
     has_held_back: AtomicBool,
+    /// Whether records have come from a leader since the start.
+    has_followed: AtomicBool,
     /// The runs that have bypassed the log, and of which the WAL thread does not know yet.
     runs: Mutex<Vec<Write>>,
+    /// Likewise, the bytes that were copied from the log to segments.
+    copied_bytes: AtomicU64,
 }
 
 impl Default for Signals {
@@ -49,15 +59,20 @@ impl Default for Signals {
             device_limit: AtomicU64::new(DeviceLimit::default().bytes()),
             has_quiet_until_us: AtomicU64::default(),
             lacks_bandwidth_until_us: AtomicU64::default(),
+            lowered_run_bytes: AtomicU64::default(),
+            has_high_rate_until_us: AtomicU64::default(),
+            has_fast_flushes: AtomicBool::default(),
             allowance: AtomicU64::default(),
             has_held_back: AtomicBool::default(),
+            has_followed: AtomicBool::default(),
             runs: Mutex::default(),
+            copied_bytes: AtomicU64::default(),
         }
     }
 }
 
 impl Signals {
-    pub(super) fn now_us(&self) -> u64 {
+    pub(crate) fn now_us(&self) -> u64 {
         self.origin.elapsed().as_micros() as u64
     }
 
@@ -66,6 +81,9 @@ impl Signals {
         self.usual_flush_us.store(readings.usual_flush_us, Relaxed);
         self.bytes_per_second.store(readings.bytes_per_second, Relaxed);
         self.lacks_bandwidth_until_us.store(readings.lacks_bandwidth_until_us, Relaxed);
+        self.lowered_run_bytes.store(readings.lowered_run_bytes.unwrap_or(0), Relaxed);
+        self.has_high_rate_until_us.store(readings.has_high_rate_until_us, Relaxed);
+        self.has_fast_flushes.store(readings.has_fast_flushes, Relaxed);
         self.allowance.store(readings.allowance.0, Relaxed);
         self.device_limit.store(readings.device_limit, Relaxed);
         self.has_quiet_until_us.store(readings.has_quiet_until_us, Release);
@@ -100,10 +118,41 @@ impl Signals {
         self.now_us() < self.lacks_bandwidth_until_us.load(Relaxed)
     }
 
+    /// The threshold of the bypass, while it is lowered. After a pause of the load, the next group corrects it.
+    #[inline]
+    pub fn lowered_run_bytes(&self) -> Option<u64> {
+        Some(self.lowered_run_bytes.load(Relaxed)).filter(|bytes| *bytes > 0)
+    }
+
+    pub fn has_high_rate(&self) -> bool {
+        self.now_us() < self.has_high_rate_until_us.load(Relaxed)
+    }
+
+    /// Until the next group.
+    #[cfg(test)]
+    pub fn pretend_high_rate(&self) {
+        self.has_high_rate_until_us.store(u64::MAX, Relaxed);
+    }
+
+    pub fn has_fast_flushes(&self) -> bool {
+        self.has_fast_flushes.load(Relaxed)
+    }
+
     /// What a quiet topic could have written so far.
     #[inline]
     pub fn allowance(&self) -> Allowance {
         Allowance(self.allowance.load(Relaxed))
+    }
+
+    pub fn note_following(&self) {
+        // A store for each response would move the flag between the processors' caches.
+        if !self.has_followed() {
+            self.has_followed.store(true, Relaxed);
+        }
+    }
+
+    pub(super) fn has_followed(&self) -> bool {
+        self.has_followed.load(Relaxed)
     }
 
     pub(super) fn note_held_back(&self) {
@@ -118,6 +167,14 @@ impl Signals {
     pub fn note_run(&self, bytes: u64, took: Duration, is_contended: bool) {
         let run = Write { bytes, took_us: took.as_micros() as u64, ended_us: self.now_us(), is_contended };
         lock(&self.runs).push(run);
+    }
+
+    pub fn note_copied(&self, bytes: u64) {
+        self.copied_bytes.fetch_add(bytes, Relaxed);
+    }
+
+    pub(super) fn take_copied(&self) -> u64 {
+        self.copied_bytes.swap(0, Relaxed)
     }
 
     pub(super) fn take_runs(&self) -> Vec<Write> {

@@ -21,13 +21,14 @@ use chronik_base_threads::lock;
 use chronik_logic_data::clock::Now;
 use chronik_logic_data::expired::Expired;
 use chronik_logic_data::fence_report::FenceReport;
+use chronik_logic_data::flow::pacing::PIECE_BYTES_MAX;
 use chronik_logic_data::internal_topics::INTERNAL_TOPICS;
 use chronik_logic_data::log::{
     Closed, Loss, PartitionLog, ProducerBudget, ProducerStateMap, Run, SegmentsEnd,
 };
 use chronik_logic_data::metadata::{Changes, MetadataImage, TopicImage};
 use chronik_logic_data::store::replay::Replayed;
-use chronik_logic_data::wal::format::EntryKind;
+use chronik_logic_data::wal::format::{BLOCK, EntryKind};
 
 pub use self::recovery::{OpenError, Opened, RecoveredPartitions, ReplayMemory, damaged_runs, inspect, open};
 use crate::clock::SystemClock;
@@ -262,6 +263,7 @@ impl LogManager {
 
         // The newest file may be damaged, or have acknowledged records after its listed length.
         segments.seal();
+        let mut unflushed_bytes = 0;
         for run in &found.salvaged {
             let Some(bytes) = read(run)? else { continue };
             let chunk = Chunk {
@@ -272,6 +274,13 @@ impl LogManager {
             };
             // A write that failed after it had closed a segment has left more there than the checkpoint counts.
             segments.append_missing(&chunk, &Limits::of(&topic.config))?;
+
+            // Until the flush, each run keeps the whole blocks that it was read with.
+            unflushed_bytes += run.span.len as usize + 2 * BLOCK;
+            if unflushed_bytes >= PIECE_BYTES_MAX {
+                segments.flush()?;
+                unflushed_bytes = 0;
+            }
         }
         segments.sync()
     }

@@ -29,6 +29,8 @@ pub struct StorageMetrics {
     pub traffic: TrafficByTopic,
     /// Bytes that were read from segments and the write-ahead log to serve or search records.
     pub read_bytes: Counter,
+    /// Bytes that were written to segments without the page cache.
+    pub direct_bytes: Counter,
     wal: wal::Families,
     profiles: Mutex<BTreeMap<String, Arc<ProfileMetrics>>>,
 }
@@ -50,7 +52,14 @@ impl StorageMetrics {
             "Bytes read from segments and the WAL to serve or search records",
             read_bytes.clone(),
         );
+        let direct_bytes = Counter::default();
+        registry.register(
+            "log_direct_written_bytes",
+            "Bytes written to segments without the page cache",
+            direct_bytes.clone(),
+        );
         StorageMetrics {
+            direct_bytes,
             cleaner,
             scrub,
             read_bytes,

@@ -26,6 +26,9 @@ pub struct SaturationMetrics {
     pub estimated_rate: Gauge,
     pub brake_rate: Gauge,
     pub device_limit: Gauge,
+    pub bypass_threshold: Gauge,
+    /// The processor time of the thread that writes the data WAL.
+    pub wal_thread_busy: Seconds,
 }
 
 impl SaturationMetrics {
@@ -62,6 +65,16 @@ impl SaturationMetrics {
             "disk_device_limit_bytes",
             "The most that one kind of work gives to the device at once; 0 while no quiet topic is being written",
             metrics.device_limit.clone(),
+        );
+        registry.register(
+            "wal_bypass_threshold_bytes",
+            "The size from which a run may bypass the WAL at present",
+            metrics.bypass_threshold.clone(),
+        );
+        registry.register(
+            "wal_thread_busy_seconds",
+            "Processor time of the one thread that writes the data WAL",
+            metrics.wal_thread_busy.clone(),
         );
         registry.register(
             "wal_full",

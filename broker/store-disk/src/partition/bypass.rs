@@ -4,7 +4,7 @@
 //! later entries wait in it for a [bypass thread](super::disk::bypass_threads), which passes them on, a run as its item.
 
 use std::collections::VecDeque;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Condvar, Mutex};
 use std::time::{Duration, Instant};
 
@@ -14,7 +14,7 @@ use chronik_base_protocol::record_batch::patch_base;
 use chronik_base_threads::{lock, wait_while};
 use chronik_logic_data::flow::bypass::AwaitedBy;
 use chronik_logic_data::store::bypass_item::BypassItem;
-use chronik_logic_data::wal::format::{EntryKind, GroupBuffer, Item};
+use chronik_logic_data::wal::format::{BLOCK, EntryKind, GroupBuffer, Item};
 
 use super::Partition;
 use crate::flow::fair_queue::{Reservation, Size};
@@ -44,6 +44,8 @@ pub(super) struct BypassQueue {
     /// Notified when records become durable. It belongs to the partition's lock.
     flushed: Condvar,
     failed_at: Mutex<Option<Instant>>,
+    /// Where the last run has ended within its block of the segment. The next one probably begins there.
+    end_in_block: AtomicUsize,
 }
 
 /// Consecutive entries, joined into one with the bytes as they are stored.
@@ -99,8 +101,25 @@ impl<'a> Bypass<'a> {
     /// Submits an entry after all earlier ones of the partition, whose lock must be held. Never blocks.
     #[inline]
     pub(super) fn submit(self, entry: Entry) {
-        if self.is_active() || self.partition.disk.may_bypass(entry.body.len() as u64) {
-            self.submit_for(self.producers(), entry);
+        self.submit_among(entry.body.len() as u64, entry);
+    }
+
+    /// Like [`Self::submit`], for a producer's batch. While the threshold is lowered, all records from `durable_end` on count, at the size of
+    /// this batch's. If so many wait, the batches after it will form a run.
+    #[inline]
+    pub(super) fn submit_produced(self, entry: Entry, durable_end: Offset) {
+        let mut waiting_bytes = entry.body.len() as u64;
+        if self.partition.disk.lowered_bypass_bytes().is_some() && !entry.is_quiet {
+            let earlier_records = u64::try_from(entry.first - durable_end).unwrap_or(0);
+            waiting_bytes += earlier_records.saturating_mul(waiting_bytes) / u64::from(entry.records.max(1));
+        }
+        self.submit_among(waiting_bytes, entry);
+    }
+
+    #[inline]
+    fn submit_among(self, waiting_bytes: u64, entry: Entry) {
+        if self.is_active() || self.partition.disk.may_bypass(waiting_bytes) {
+            self.submit_for(self.producers(), waiting_bytes, entry);
         } else {
             self.partition.disk.wal.submit(entry);
         }
@@ -108,14 +127,13 @@ impl<'a> Bypass<'a> {
 
     /// Like [`Self::submit`], for records of a replica that is behind.
     pub(super) fn submit_catching_up(self, entry: Entry) {
-        self.submit_for(AwaitedBy::Nobody, entry);
+        self.submit_for(AwaitedBy::Nobody, entry.body.len() as u64, entry);
     }
 
-    fn submit_for(self, awaited_by: AwaitedBy, entry: Entry) {
+    fn submit_for(self, awaited_by: AwaitedBy, bytes: u64, entry: Entry) {
         let disk = &self.partition.disk;
         let mut entries = lock(&self.queue().entries);
         if !self.is_active() {
-            let bytes = entry.body.len() as u64;
             let bypasses = entry.kind == EntryKind::Append
                 && disk.is_bypassed(bytes, || awaited_by)
                 && !(entry.is_quiet && disk.keeps_quiet_run_in_log(bytes, awaited_by));
@@ -127,7 +145,20 @@ impl<'a> Bypass<'a> {
         entries.push_back(Queued { entry, awaited_by });
     }
 
-    /// Takes the next run that is to bypass the log, and passes the entries before it on. Nothing is held back to make a run larger.
+    /// While the threshold is lowered, lets small batches gather until the partition's earlier records are durable or in its segments. A
+    /// run would have to wait for these anyway.
+    pub fn gather(self) {
+        let Some(bytes_min) = self.partition.disk.lowered_bypass_bytes() else { return };
+        let next = lock(&self.queue().entries).front().and_then(|Queued { entry, .. }| {
+            let is_small = (entry.body.len() as u64) < bytes_min;
+            (entry.kind == EntryKind::Append && is_small && !entry.is_quiet).then_some(entry.first)
+        });
+        if let Some(first) = next.filter(|_| !self.is_paused()) {
+            self.wait_for_records_before(first);
+        }
+    }
+
+    /// Takes the next run that is to bypass the log, and passes the entries before it on.
     pub fn take_run(self) -> Option<LargeRun> {
         let disk = &self.partition.disk;
         let mut entries = lock(&self.queue().entries);
@@ -172,7 +203,11 @@ impl<'a> Bypass<'a> {
 
     /// Copies the entries into one buffer, as the log would, and so releases the memory of their requests.
     fn join(self, parts: Vec<Entry>, bytes: usize) -> Option<LargeRun> {
-        let mut buffer = self.partition.disk.wal.buffer(bytes);
+        // A direct write needs no further copy of a run that is aligned in memory as it is in its file.
+        let is_direct = self.partition.writes_directly(bytes as u64);
+        let lead = if is_direct { self.queue().end_in_block.load(Ordering::Relaxed) } else { 0 };
+        let mut buffer = self.partition.disk.wal.buffer(lead + bytes);
+        buffer.append_zeros(lead);
         for part in &parts {
             let start = buffer.as_ref().len();
             buffer.append(&part.body);
@@ -187,7 +222,7 @@ impl<'a> Bypass<'a> {
         let joined = parts.len();
         let last = parts.into_iter().next_back()?;
         Some(LargeRun {
-            entry: Entry { first, records, patch: false, body: buffer.into_bytes(), ..last },
+            entry: Entry { first, records, patch: false, body: buffer.into_bytes().slice(lead..), ..last },
             joined,
         })
     }
@@ -196,14 +231,18 @@ impl<'a> Bypass<'a> {
     /// closed or the broker stops first.
     pub fn wait_for_records_before(self, first: Offset) -> bool {
         let (_, written_end) = self.partition.producer_states().segment_producers_and_end();
+        let is_ready = written_end >= first || self.partition.state().log.durable_end() >= first;
+        is_ready || self.partition.disk.bypass_threads.while_blocked(|| self.wait_until_durable(first))
+    }
+
+    fn wait_until_durable(self, end: Offset) -> bool {
         let mut state = self.partition.state();
-        while written_end < first && state.log.durable_end() < first {
+        while state.log.durable_end() < end {
             if state.closed().is_some() || self.partition.disk.bypass_threads.is_stopped() {
                 return false;
             }
-            state = wait_while(&self.queue().flushed, state, CHECK_EVERY, |state| {
-                state.log.durable_end() < first
-            });
+            state =
+                wait_while(&self.queue().flushed, state, CHECK_EVERY, |state| state.log.durable_end() < end);
         }
         true
     }
@@ -229,6 +268,7 @@ impl<'a> Bypass<'a> {
     pub fn log_item(self, run: Entry, item: &BypassItem) {
         let disk = &self.partition.disk;
         let size = Size { records: u64::from(run.records), bytes: run.body.len() as u64 };
+        self.queue().end_in_block.store(item.segment.bytes as usize % BLOCK, Ordering::Relaxed);
         if item.earlier.len() >= LISTED_FILES_MAX {
             disk.work.request(|tasks| tasks.checkpoint_soon = true);
         }

@@ -83,6 +83,7 @@ pub struct Partition {
     /// Where reads have ended within runs of the write-ahead log.
     wal_bookmarks: Bookmarks,
     scans: read::latest::Scans,
+    lagging_readers: disk::direct_writes::LaggingReaders,
     /// Whether the log has a state in the tier.
     uses_tier: AtomicBool,
     /// The number of [`tier::CompactionHold`]s.
@@ -120,6 +121,7 @@ impl Partition {
             bypass_queue: Default::default(),
             wal_bookmarks: Bookmarks::default(),
             scans: Default::default(),
+            lagging_readers: Default::default(),
             listeners: Listeners::default(),
             is_queued_for_writer: AtomicBool::new(false),
         })

@@ -1,8 +1,5 @@
 //! The batches of one append to a segment.
 
-use std::fs::File;
-use std::io::{self, IoSlice, Seek, SeekFrom, Write};
-
 use bytes::Bytes;
 use chronik_base_protocol::ids::Offset;
 use chronik_base_protocol::record_batch::{BatchHeader, Batches, Crc, latest_timestamp};
@@ -32,22 +29,5 @@ impl Chunk<'_> {
             }
         }
         batches
-    }
-
-    /// Writes the pieces from `at` on, without joining them first. Moves the file's position.
-    pub(super) fn write_to(&self, mut file: &File, at: u64) -> io::Result<()> {
-        let mut slices: Vec<IoSlice<'_>> = self.pieces.iter().map(|piece| IoSlice::new(piece)).collect();
-        let mut unwritten = &mut slices[..];
-
-        file.seek(SeekFrom::Start(at))?;
-        while !unwritten.is_empty() {
-            match file.write_vectored(unwritten) {
-                Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
-                Ok(written) => IoSlice::advance_slices(&mut unwritten, written),
-                Err(e) if e.kind() == io::ErrorKind::Interrupted => {}
-                Err(e) => return Err(e),
-            }
-        }
-        Ok(())
     }
 }

@@ -33,6 +33,8 @@ pub struct ReadPosition {
     /// The positions between which the read is expected to end.
     pub(super) expected_end: Range<u64>,
     pub(super) bookmarks: Arc<Bookmarks>,
+    /// Whether an earlier read has ended here.
+    pub is_sequential: bool,
 }
 
 impl ReadPosition {
@@ -50,6 +52,7 @@ impl ReadPosition {
             is_original,
             expected_end: at..end,
             bookmarks,
+            is_sequential: false,
         }
     }
 
@@ -94,7 +97,10 @@ impl Segments {
         let Some(base) = self.base_at(offset) else { return Ok(None) };
         let segment = &self.segments[&base];
         let place = match segment.bookmarks.take(offset) {
-            Some(at) => Some(ReadPosition::new(segment, self.path_of(&segment.state), at, offset)),
+            Some(at) => {
+                let place = ReadPosition::new(segment, self.path_of(&segment.state), at, offset);
+                Some(ReadPosition { is_sequential: true, ..place })
+            }
             None => self.place(base, &|entry| entry.offset <= offset)?,
         };
         place.map(|place| place.excluding(self.damaged_in(base), offset)).transpose()

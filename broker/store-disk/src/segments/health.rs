@@ -137,7 +137,7 @@ impl Segments {
         let active = self.active_base().and_then(|base| self.segments.get_mut(&base));
         if let Some(active) = active.filter(|s| s.state.verified_ms == 0) {
             active.health.closes = self.unsynced.is_some();
-            self.sealed = true;
+            self.seal();
         }
         self.to_verify().filter(|s| s.suspect).map(|s| s.key).collect()
     }

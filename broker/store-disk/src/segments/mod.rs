@@ -8,6 +8,7 @@
 //! If a partition cannot write to its directory, its new files go to a *fallback* directory, so that its records can leave the
 //! write-ahead log that all partitions share.
 
+mod append;
 mod bookmarks;
 mod chunk;
 mod find;
@@ -26,7 +27,9 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+pub use append::{Append, Flushed, Written};
 pub use bookmarks::Bookmarks;
+use bytes::Bytes;
 use chronik_base_protocol::ids::{Offset, TopicIdPartition};
 use chronik_base_protocol::record_batch::NO_TIMESTAMP;
 use chronik_logic_data::log::{FirstBatch, SegmentsEnd, trim_run};
@@ -36,11 +39,12 @@ use chronik_logic_data::store::checkpoint::SegmentState;
 pub use find::ReadPosition;
 pub use health::{Change, KnownDamage};
 pub use listed::Loose;
-pub use read::{read, records_of};
+pub use read::{ReadAhead, read, records_of};
 pub use select::{Rest, Selected, Selection, select};
-pub use verify::{Damaged, Extent, UncachedFile, verify_file, verify_part};
+pub use verify::{Damaged, Extent, UncachedFile, is_padding, verify_file, verify_part};
 pub use walk::{Cursor, Damage, is_damage, walk, walk_from, walk_part};
 
+use self::append::LastBlock;
 pub use self::chunk::Chunk;
 use self::health::Health;
 use self::index::{Entry, Indexed};
@@ -89,15 +93,15 @@ impl Segment {
     }
 }
 
-/// The state of the active file with the batches that are written but not synced yet.
+/// The state of the active file with the batches that are appended but not synced yet.
 struct Unsynced {
     state: SegmentState,
     indexed: Option<Indexed>,
     /// Index entries that are not written yet, and the number of the first.
     entries: Vec<Entry>,
     first_entry: u64,
-    /// Whether the file was flushed after the last append.
-    is_flushed: bool,
+    /// The batches after the last flush. They may not be in the file yet.
+    unflushed: Vec<Bytes>,
 }
 
 /// The segments of one partition.
@@ -110,6 +114,10 @@ pub struct Segments {
     /// The file being written, and its base offset.
     active: Option<(Offset, Arc<File>)>,
     unsynced: Option<Unsynced>,
+    /// Of the newest file, if its last write was direct and is flushed.
+    last_block: Option<LastBlock>,
+    /// The base offset of the file that a direct write may have left longer than its segment.
+    padded: Option<Offset>,
     /// Whether the directory entry of the active file still has to be synced.
     dir_dirty: bool,
     /// The newest file is closed, too.
@@ -152,6 +160,8 @@ impl Segments {
             segments: states.into_iter().map(|state| (state.base_offset, Segment::new(state))).collect(),
             active: None,
             unsynced: None,
+            last_block: None,
+            padded: None,
             dir_dirty: false,
             sealed: is_newest_suspect,
             released: Vec::new(),
@@ -190,6 +200,15 @@ impl Segments {
     /// Closes the newest file: further batches are appended to a new one.
     pub fn seal(&mut self) {
         self.sealed = true;
+        self.cut_padding();
+    }
+
+    /// Removes the zeros after the last direct write, unless more is being appended.
+    pub fn cut_padding(&mut self) {
+        let padded = self.padded.take_if(|_| self.unsynced.is_none());
+        if let Some(segment) = padded.and_then(|base| self.segments.get(&base)) {
+            self.cut_to_length(&segment.state);
+        }
     }
 
     /// The synced segments, oldest first.
@@ -241,7 +260,7 @@ impl Segments {
         };
         let began = newest.state.begun_ms;
         if began >= 0 && (now_ms.saturating_sub(began) > age_ms || began > now_ms) {
-            self.sealed = true;
+            self.seal();
         }
     }
 
@@ -299,7 +318,9 @@ impl Segments {
     /// still refer to what was after it, so nothing there is overwritten, and no file with the same name is created,
     /// before [`Segments::remove_cut`].
     pub fn cut(&mut self, end: Offset, bytes: Option<u64>) {
+        self.cut_padding();
         self.abandon();
+        self.padded = None;
         self.unrecorded.clear();
         if let (Some((_, segment)), Some(bytes)) = (self.segments.range_mut(..end).next_back(), bytes) {
             self.bytes -= segment.state.bytes - bytes;
@@ -372,6 +393,7 @@ impl Segments {
 
         // The newest file may be among them. Its new revision must not grow: an item would name it before a checkpoint does.
         self.close();
+        self.last_block.take_if(|last| old.iter().any(|state| state.base_offset == last.base_offset));
         self.sealed |= old.last().is_some_and(|last| last.end_offset == self.end());
         for state in old {
             self.segments.remove(&state.base_offset);
@@ -424,7 +446,7 @@ impl Segments {
         self.append(&Chunk { pieces: &pieces, first, ..*chunk }, limits)
     }
 
-    /// Appends complete batches. They are not durable, and [`Segments::end`] leaves them out, until [`Segments::sync`].
+    /// Appends complete batches. They are only queued until a flush, and [`Segments::end`] leaves them out until [`Segments::sync`].
     pub fn append(&mut self, chunk: &Chunk<'_>, limits: &Limits) -> io::Result<()> {
         let Chunk { first, next, now_ms, .. } = *chunk;
         let batches = chunk.batches();
@@ -442,6 +464,7 @@ impl Segments {
             Some(state) if fits(state) => state.clone(),
             _ => {
                 self.sync()?;
+                self.cut_padding();
                 let in_fallback = self.uses_fallback;
                 SegmentState {
                     first_timestamp,
@@ -453,13 +476,14 @@ impl Segments {
             }
         };
 
-        let mut index = self.begin_indexing(&state);
-        let file = self.open_active(&state)?;
-        chunk.write_to(file, state.bytes)?;
+        let mut unsynced = self.begin_indexing(&state);
+        self.open_active(&state)?;
+        unsynced.unflushed.extend_from_slice(chunk.pieces);
 
         // Index the batches. The file stays dense as long as there is no gap between its offsets.
         for (header, latest) in batches {
-            index.entries.extend(index.indexed.as_mut().and_then(|indexed| indexed.note(&header, latest)));
+            let entry = unsynced.indexed.as_mut().and_then(|indexed| indexed.note(&header, latest));
+            unsynced.entries.extend(entry);
             state.is_dense &= header.base_offset == state.end_offset;
             state.end_offset = header.next_offset();
         }
@@ -468,7 +492,7 @@ impl Segments {
         state.end_offset = next;
         state.max_timestamp = state.max_timestamp.max(max_timestamp);
         state.written_ms = now_ms;
-        self.unsynced = Some(Unsynced { state, is_flushed: false, ..index });
+        self.unsynced = Some(Unsynced { state, ..unsynced });
         Ok(())
     }
 
@@ -485,10 +509,10 @@ impl Segments {
         // After damage, nothing can be indexed.
         let indexed = indexed.filter(|indexed| indexed.to() == state.bytes);
         let first_entry = indexed.map_or(0, |indexed| indexed.entries());
-        Unsynced { state: state.clone(), indexed, entries: Vec::new(), first_entry, is_flushed: false }
+        Unsynced { state: state.clone(), indexed, entries: Vec::new(), first_entry, unflushed: Vec::new() }
     }
 
-    fn open_active(&mut self, state: &SegmentState) -> io::Result<&File> {
+    fn open_active(&mut self, state: &SegmentState) -> io::Result<()> {
         let base = state.base_offset;
         if self.active.as_ref().is_none_or(|(open, _)| *open != base) {
             let dir = self.dir_of(state);
@@ -503,38 +527,54 @@ impl Segments {
 
             let path = self.path_of(state);
             // Unsynced bytes left by an earlier attempt are overwritten.
-            let file = OpenOptions::new().write(true).create(true).truncate(false).open(&path)?;
+            let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(&path)?;
             // The name of a file that has been synced is durable.
             self.dir_dirty |= !self.segments.contains_key(&base);
             self.active = Some((base, Arc::new(file)));
         }
-        match &self.active {
-            Some((_, file)) => Ok(file),
-            None => Err(io::Error::other("no active segment")),
-        }
+        Ok(())
     }
 
-    /// The file with appended batches that are not flushed yet. The thread that appends can flush it without a lock,
+    /// The appended batches that are not flushed yet. The thread that appends can write and flush them without a lock,
     /// and then calls [`Segments::mark_flushed`].
-    pub fn unflushed_file(&self) -> Option<Arc<File>> {
-        simulated_bug!(RecycleBeforeSync => return None);
-        let (unsynced, (_, file)) = self.unsynced.as_ref().zip(self.active.as_ref())?;
-        (!unsynced.is_flushed).then(|| file.clone())
+    pub fn unflushed(&self) -> Option<Append> {
+        let (unsynced, (base, file)) = self.unsynced.as_ref().zip(self.active.as_ref())?;
+        let bytes: usize = unsynced.unflushed.iter().map(Bytes::len).sum();
+        let at = unsynced.state.bytes - bytes as u64;
+        let last_block = self.last_block.as_ref().filter(|last| (last.base_offset, last.end) == (*base, at));
+
+        (bytes > 0).then(|| Append {
+            file: file.clone(),
+            at,
+            pieces: unsynced.unflushed.clone(),
+            last_block: last_block.map(|last| last.bytes.clone()),
+        })
     }
 
     /// Notes that the appended batches are flushed. They still do not count.
-    pub fn mark_flushed(&mut self) {
-        if let Some(unsynced) = &mut self.unsynced {
-            unsynced.is_flushed = true;
+    pub fn mark_flushed(&mut self, flushed: Flushed) {
+        let Some(unsynced) = &mut self.unsynced else { return };
+        unsynced.unflushed.clear();
+
+        let SegmentState { base_offset, bytes: end, .. } = unsynced.state;
+        self.last_block = flushed.last_block.map(|bytes| LastBlock { base_offset, end, bytes });
+        if self.last_block.is_some() {
+            self.padded = Some(base_offset);
         }
+    }
+
+    /// Writes and flushes the appended batches, which releases their memory. They still do not count.
+    pub fn flush(&mut self) -> io::Result<()> {
+        if let Some(append) = self.unflushed() {
+            self.mark_flushed(append.write_cached()?.flush()?);
+        }
+        Ok(())
     }
 
     /// Makes the appended batches durable. From then on, they count.
     pub fn sync(&mut self) -> io::Result<()> {
+        self.flush()?;
         let Some(unsynced) = &self.unsynced else { return Ok(()) };
-        if let Some(file) = self.unflushed_file() {
-            file.sync_data()?;
-        }
         simulated_bug!(SegmentNameUnsynced => self.dir_dirty = false);
         if self.dir_dirty {
             sync_dir(self.dir_of(&unsynced.state))?;
@@ -559,6 +599,9 @@ impl Segments {
 
         self.unrecorded.pop_if(|last| last.base_offset == segment.state.base_offset);
         self.unrecorded.push(segment.state.clone());
+        if self.sealed {
+            self.cut_padding();
+        }
         Ok(())
     }
 
@@ -580,6 +623,7 @@ impl Segments {
     /// Discards what was appended since the last sync, after an error. It will be appended again.
     pub fn abandon(&mut self) {
         self.unsynced = None;
+        self.last_block = None;
         if let Some((base, file)) = self.active.take() {
             // On a full disk, a failed write would keep the space that a checkpoint needs to release any files. If this fails,
             // the bytes are overwritten later.

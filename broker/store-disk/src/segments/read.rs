@@ -9,6 +9,7 @@ use std::path::Path;
 use bytes::Bytes;
 use chronik_base_protocol::compression;
 use chronik_base_protocol::record_batch::{BatchHeader, HEADER_LEN};
+use rustix::fs::{Advice, fadvise};
 
 use super::select::{Selected, Selection, select};
 use super::{ReadPosition, named};
@@ -16,11 +17,22 @@ use super::{ReadPosition, named};
 /// The maximum size of one read request. The log's flushes go to the same device, and have to wait for earlier requests.
 pub(super) const STEP_BYTES: usize = 256 << 10;
 
-/// Opens a file for reading, without read-ahead: the kernel would request megabytes from the device at once.
-pub(super) fn open(path: &Path) -> io::Result<File> {
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReadAhead {
+    None,
+    /// The disk works while a response is sent, and the kernel fills its cache in larger, cheaper pages. It may request megabytes
+    /// from the device at once.
+    ByKernel,
+}
+
+pub(super) fn open(path: &Path, read_ahead: ReadAhead) -> io::Result<File> {
     let file = File::open(path).map_err(|e| named(path, e))?;
+    let advice = match read_ahead {
+        ReadAhead::None => Advice::Random,
+        ReadAhead::ByKernel => Advice::Sequential,
+    };
     // It is only a hint, so an error can be ignored.
-    let _ = rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::Random);
+    let _ = fadvise(&file, 0, None, advice);
     Ok(file)
 }
 
@@ -46,13 +58,24 @@ pub fn records_of(header: &BatchHeader, batch: &Bytes) -> io::Result<Bytes> {
 ///
 /// # Errors
 /// `InvalidData` when the first batch is damaged.
-pub fn read<T>(place: &ReadPosition, wanted: Selection, begin: &dyn Fn(u64) -> T) -> io::Result<Selected> {
-    let file = open(&place.path)?;
+pub fn read<T>(
+    place: &ReadPosition,
+    wanted: Selection,
+    read_ahead: ReadAhead,
+    begin: &dyn Fn(u64) -> T,
+) -> io::Result<Selected> {
+    let file = open(&place.path, read_ahead)?;
     let source = |buffer: &mut Vec<u8>, range: Range<u64>| {
         let _reading = begin(range.end - range.start);
         append_range(&file, buffer, range)
     };
-    let selected = select(&source, place.cursor(), place.expected_end.clone(), wanted);
+    let select = || select(&source, place.cursor(), place.expected_end.clone(), wanted);
+
+    let selected = select().or_else(|e| {
+        // Linux does not promise that the page cache agrees with a direct write that has overlapped with a read.
+        let is_wrong = e.kind() == io::ErrorKind::InvalidData;
+        if is_wrong && fadvise(&file, 0, None, Advice::DontNeed).is_ok() { select() } else { Err(e) }
+    });
     let selected = selected.map_err(|e| named(&place.path, e))?;
     place.bookmarks.put(selected.cursor.next, selected.cursor.at);
     Ok(selected)

@@ -19,7 +19,7 @@ pub fn read(
     max_bytes: usize,
     first_batch: FirstBatch,
 ) -> io::Result<bytes::Bytes> {
-    Ok(super::read(place, Selection { from, to, max_bytes, first_batch }, &|_| {})?.bytes)
+    Ok(super::read(place, Selection { from, to, max_bytes, first_batch }, ReadAhead::None, &|_| {})?.bytes)
 }
 
 const LIMITS: Limits = Limits { bytes: 100_000, age_ms: i64::MAX };
@@ -298,7 +298,7 @@ fn a_consumer_of_small_batches_needs_no_index_after_its_first_read() {
 
     let wanted = Selection { from: 1, to: 100, max_bytes: 80_000, first_batch: FirstBatch::IfItFits };
     let (place, calls) = (segments.plan_read(wanted).unwrap().unwrap(), std::cell::Cell::new(0));
-    let selected = super::read(&place, wanted, &|_| calls.set(calls.get() + 1)).unwrap();
+    let selected = super::read(&place, wanted, ReadAhead::None, &|_| calls.set(calls.get() + 1)).unwrap();
     assert_eq!((selected.cursor.next, calls.get()), (27, 1));
     assert!(!index.exists(), "a search would have rebuilt it");
 }

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use chronik_base_protocol::ids::Offset;
 use chronik_base_protocol::record_batch::{BatchHeader, Batches, Crc, HEADER_LEN, latest_timestamp};
 use chronik_logic_data::store::checkpoint::SegmentState;
+use chronik_logic_data::wal::format::BLOCK;
 
 use super::index::{self, Entry, Indexed};
 use super::named;
@@ -210,6 +211,15 @@ fn readable(read: io::Result<Bytes>) -> io::Result<Option<Bytes>> {
         Err(e) if is_damage(&e) => Ok(None),
         Err(e) => Err(e),
     }
+}
+
+/// Whether a file ends at `at`, except for the zeros with which a direct write has filled its last block.
+pub fn is_padding(path: &Path, at: u64) -> bool {
+    let has_only_zeros = |file: UncachedFile| {
+        file.len == at.next_multiple_of(BLOCK as u64)
+            && file.read(at, (file.len - at) as usize).is_ok_and(|rest| rest.iter().all(|byte| *byte == 0))
+    };
+    UncachedFile::open(path).is_ok_and(has_only_zeros)
 }
 
 /// Verifies the file at `path`.

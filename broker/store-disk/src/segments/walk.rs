@@ -7,10 +7,11 @@ use bytes::Bytes;
 use chronik_base_protocol::ids::Offset;
 use chronik_base_protocol::record_batch::{BatchError, BatchHeader, Batches, Crc, HEADER_LEN};
 use chronik_logic_data::store::checkpoint::SegmentState;
+use chronik_logic_data::wal::format::BLOCK;
 use thiserror::Error;
 
 use super::named;
-use super::read::{fill, open};
+use super::read::{ReadAhead, fill, open};
 
 /// The number of bytes read at a time, unless a batch is larger.
 const WALK_BYTES: usize = 1 << 20;
@@ -69,12 +70,13 @@ impl Cursor {
 }
 
 /// Whether a batch at `at` may be as long as its header says, in a file of `end` bytes. The checksum does not cover the
-/// length, and a damaged one must not take much memory: a very large batch has to end where the file does, or another batch
-/// begins.
+/// length, and a damaged one must not take much memory: a very large batch has to end in the file's last block, or where another
+/// batch begins.
 pub fn may_be_long(read: ReadAt<'_>, at: u64, batch_bytes: usize, end: u64) -> bool {
     let next = at.saturating_add(batch_bytes as u64);
     let is_start = |bytes: Bytes| BatchHeader::parse(&bytes).is_ok();
     next == end
+        || next.checked_next_multiple_of(BLOCK as u64) == Some(end)
         || next < end && (batch_bytes <= BATCH_BYTES_USUAL || read(next, HEADER_LEN).is_ok_and(is_start))
 }
 
@@ -104,7 +106,7 @@ pub fn walk_part<E: From<io::Error>>(
     part: Cursor,
     each: &mut dyn FnMut(u64, &BatchHeader, &Bytes) -> Result<bool, E>,
 ) -> Result<Option<Damage>, E> {
-    let file = open(path)?;
+    let file = open(path, ReadAhead::None)?;
     let mut read = |at, len| {
         let mut buf = vec![0; len];
         fill(&file, &mut buf, at).map_err(|e| named_if_needed(path, e))?;
@@ -234,6 +236,7 @@ mod tests {
         let damage = Bytes::from(vec![0; HEADER_LEN]);
         assert!(is_read(1 << 20, LARGE, &damage) && !is_read(1 << 20, 1 << 20, &damage));
         assert!(is_read(LARGE, LARGE + 1000, &damage), "at the end of the file");
+        assert!(is_read(LARGE, LARGE + BLOCK, &damage), "before the zeros of a direct write");
         assert!(is_read(LARGE, 2 * LARGE, &batch) && !is_read(LARGE, 2 * LARGE, &damage));
     }
 }

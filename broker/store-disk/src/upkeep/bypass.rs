@@ -25,6 +25,7 @@ const EARLIER_BYTES_MIN: usize = 1 << 20;
 /// Writes a partition's next run. Returns whether more entries wait.
 pub(crate) fn write_run(partition: &Arc<Partition>) -> bool {
     let bypass = partition.bypass();
+    bypass.gather();
     let Some(run) = bypass.take_run() else { return bypass.end_work() };
 
     let is_possible = !bypass.is_paused() && bypass.wait_for_records_before(run.entry.first);
@@ -68,6 +69,13 @@ fn write_or_abandon(partition: &Arc<Partition>, run: &Entry) -> Option<BypassIte
     })
 }
 
+fn earlier_bytes_max(partition: &Partition, run: &Entry) -> usize {
+    // When a load changes over, all threads write earlier records, beside the segment writer.
+    let within_limit =
+        partition.disk.wal.signals().device_limit().map_or(usize::MAX, |limit| limit as usize / 2);
+    (EARLIER_FACTOR * run.body.len()).max(EARLIER_BYTES_MIN.min(within_limit))
+}
+
 /// Returns `None` if the run has to go through the log.
 fn write(partition: &Arc<Partition>, run: &Entry) -> io::Result<Option<BypassItem>> {
     // The files of a deleted partition may be gone already. Reading records back is left to the segment writer, which does
@@ -78,9 +86,10 @@ fn write(partition: &Arc<Partition>, run: &Entry) -> io::Result<Option<BypassIte
 
     let now_ms = partition.disk.now_ms();
     let mut write = SegmentWrite::begin(partition);
-    let mut bytes_left = (EARLIER_FACTOR * run.body.len()).max(EARLIER_BYTES_MIN);
+    let mut bytes_left = earlier_bytes_max(partition, run);
     while write.has_more() {
         if bytes_left == 0 {
+            partition.segment_writing().flush_bypassing(run.is_quiet)?;
             return write.finish().map(|()| None);
         }
         bytes_left = bytes_left.saturating_sub(write.chunk(bytes_left, now_ms)?);

@@ -23,6 +23,7 @@ use chronik_logic_data::wal::commit::{ActiveFile, Done, DoneRun, GroupCommit, St
 use chronik_logic_data::wal::format::{FileHeader, VERSION_WITH_BYPASS};
 
 use super::buffer::AlignedBuf;
+use super::busy::BusyTime;
 use super::engine::{Written, block_on};
 use super::inbox::{Control, Inbox, WakeFor};
 use super::parker::Parker;
@@ -144,6 +145,7 @@ struct Committer {
     writer: GroupWriter,
     modes: ModeChooser,
     feedback: Feedback,
+    busy: BusyTime,
     started: Instant,
     timer: Timer,
     parker: Parker,
@@ -179,6 +181,7 @@ impl Committer {
             writer: GroupWriter::new(file),
             modes: ModeChooser::new(options.mode.clone(), &options.other_modes),
             feedback: Feedback::default(),
+            busy: BusyTime::default(),
             timer: Timer::new()?,
             started: shared.pacer.signals.origin,
             parker: Parker::new(),
@@ -501,6 +504,9 @@ impl Committer {
             self.shared.delivered.store(group.end.0, Ordering::Release);
 
             self.adapt_to(&group);
+            if let Some(time) = self.busy.take(group.written_us) {
+                self.observer.was_busy(time);
+            }
             self.observer.group(&GroupStats {
                 end: group.end,
                 bytes: len,
@@ -520,7 +526,8 @@ impl Committer {
         // Entries that share a small group may have waited only for their policy.
         let is_shared =
             bytes > SMALL_GROUP_BYTES && group.tallies.iter().map(|tally| tally.entries).sum::<u64>() > 1;
-        let is_contended = is_shared || self.commit.is_contended() || self.observer.has_waiters();
+        let has_waiters = self.observer.has_waiters();
+        let is_contended = is_shared || self.commit.is_contended() || has_waiters;
         let write = Write { bytes, took_us: group.flush_us, ended_us: group.written_us, is_contended };
 
         let waiting_bytes = self.commit.waiting_bytes();
@@ -528,6 +535,7 @@ impl Committer {
             write,
             end: group.end,
             waiting_bytes,
+            has_waiters,
             max_in_flight: self.writer.file.max_in_flight(),
         };
         if let Some(sizes) = self.feedback.group_written(written, &self.shared.pacer.signals) {

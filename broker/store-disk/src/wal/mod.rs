@@ -4,6 +4,7 @@
 //! files, [`Recovering::start`] begins a new generation and starts the thread.
 
 pub mod buffer;
+mod busy;
 pub mod choice;
 pub mod committer;
 pub mod engine;
@@ -26,6 +27,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
@@ -88,6 +90,8 @@ pub trait WalObserver: Send + Sync {
     fn group(&self, stats: &GroupStats<'_>);
     /// The device has become faster or slower. Called before [`WalObserver::group`].
     fn resized(&self, _sizes: Sizes) {}
+    /// The log's thread has used this much processor time since the last call.
+    fn was_busy(&self, _time: Duration) {}
     /// Whether entries wait before they are submitted.
     fn has_waiters(&self) -> bool {
         false
@@ -463,7 +467,7 @@ impl Wal {
     }
 
     /// The age of the oldest unfinished write. The time that entries wait in the queue does not count.
-    pub fn write_age(&self) -> std::time::Duration {
+    pub fn write_age(&self) -> Duration {
         self.shared.progress.age()
     }
 

@@ -583,7 +583,8 @@ pub const BROKER_SETTINGS: [BrokerSetting; 143] = [
         default: "131072",
         update: Update::Dynamic,
         check: POSITIVE_INT,
-        doc: "The size from which a batch, or what a follower has fetched for a partition, may bypass the WAL.",
+        doc: "The size from which a batch, or what a follower has fetched for a partition, may bypass the WAL. If not set, it falls as \
+              far as 14 KiB while the disk's bandwidth is the limit.",
     },
     BrokerSetting {
         name: "chronik.wal.profile",

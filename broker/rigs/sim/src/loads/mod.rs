@@ -107,6 +107,8 @@ async fn start_cluster(load: &Load) -> (Rc<Cluster>, MetadataResponse) {
     let [cache_bytes, wal_bytes] = [1, 4].map(|factor| (factor * load.cache_bytes).to_string());
     let sizes = [("chronik.tail.cache.bytes", &*cache_bytes), ("chronik.wal.size.bytes", &*wal_bytes)];
     let cluster = Rc::new(Cluster::without_faults(load.brokers, &[SETTINGS, &sizes].concat()));
+    // A broker remembers its fastest flush. Its first files are zeroed at once.
+    limit_disks(&cluster, Limits { bytes_per_second: 1e12, operations_per_second: 1e9, ..load.disk });
     for broker in cluster.brokers() {
         let cluster = cluster.clone();
         spawn_local(async move { cluster.supervise(broker).await });

@@ -28,6 +28,10 @@ const GP3: Limits = disk(125.0, 3e3, 800);
 const NVME: Limits = disk(2_000.0, 500e3, 30);
 /// For three brokers.
 const QUARTER_NVME: Limits = disk(500.0, 500e3, 30);
+/// Only the bandwidth is limited.
+const NARROW: Limits = disk(20.0, 500e3, 30);
+/// A large run takes four operations in a row, in which this disk could write 32 MB.
+const DISTANT: Limits = disk(100.0, 500e3, 80_000);
 
 /// These batches are written twice, so they can get half of the bandwidth.
 const TWICE: Traffic = Traffic {
@@ -40,6 +44,13 @@ const TWICE: Traffic = Traffic {
 };
 /// These bypass the log.
 const ONCE: Traffic = Traffic { batch_bytes: 256 << 10, ..TWICE };
+/// Java's default batches.
+const DEFAULT_BATCHES: Traffic = Traffic {
+    partitions: 64,
+    batch_bytes: 16_000,
+    pace: Pace::Saturating { connections: 128, in_flight: 1 },
+    ..TWICE
+};
 const HUGE: Traffic = Traffic { partitions: 32, batch_bytes: 900_000, pace: Pace::connections(32), ..TWICE };
 const BUFFERED: Traffic = Traffic { profile: "buffered", acks: 1, ..TWICE };
 const QUORUM: Traffic = Traffic { profile: "quorum", ..TWICE };
@@ -82,6 +93,14 @@ const ON_NVME: Load = Load {
     warm_up: ms(400),
     measured: ms(300),
     promises: Promises { silence_max: ms(250), ..promises(0.38, 15) },
+    ..ON_SLOW
+};
+const ON_NARROW: Load = Load {
+    disk: NARROW,
+    bulk: &[DEFAULT_BATCHES],
+    warm_up: ms(7_000),
+    measured: ms(2_000),
+    promises: promises(0.75, 100),
     ..ON_SLOW
 };
 const ON_3_SLOW: Load = Load { brokers: 3, promises: promises(0.42, 300), ..ON_SLOW };
@@ -143,6 +162,20 @@ pub(super) const LOADS: &[Load] = &[
         warm_up: ms(1_200),
         ..written_once(ON_3_NVME, &[ONCE], 40)
     },
+    Load { name: "narrow-3", brokers: 3, promises: promises(0.7, 200), ..ON_NARROW },
+    // A single broker gets 0.55 here, so a follower's window must not be the limit.
+    Load {
+        name: "distant-3",
+        brokers: 3,
+        disk: DISTANT,
+        bulk: &[Traffic { partitions: 30, pace: Pace::connections(36), ..HUGE }],
+        cache_bytes: 128 << 20,
+        warm_up: ms(5_000),
+        measured: ms(3_000),
+        promises: promises(0.43, 0),
+        ..alone(ON_GP3)
+    },
+    Load { name: "narrow-1", ..ON_NARROW },
     Load { name: "slow-1", ..ON_SLOW },
     Load { name: "slow-1-large", ..written_once(ON_SLOW, &[ONCE], 90) },
     Load { name: "slow-1-buffered", bulk: &[BUFFERED], ..ON_SLOW },
@@ -190,9 +223,9 @@ pub(super) const LOADS: &[Load] = &[
     Load {
         name: "gp3-1-requests",
         bulk: &[ONE_AT_A_TIME],
-        warm_up: ms(700),
+        warm_up: ms(1_400),
         measured: ms(300),
-        promises: promises(0.095, 0),
+        promises: promises(0.13, 0),
         ..alone(ON_GP3)
     },
     Load {

@@ -124,15 +124,14 @@ replace! {
         write_bytes(fd, slice::from_raw_parts(bytes, len))
     };
     fn writev(fd: c_int, parts: *const libc::iovec, count: c_int) -> isize where fd >= FIRST_FD => {
-        let parts = slice::from_raw_parts(parts, count as usize).iter();
-        let parts: Vec<&[u8]> = parts.map(|part| slice::from_raw_parts(part.iov_base.cast(), part.iov_len)).collect();
-        write_bytes(fd, &parts.concat())
+        write_bytes(fd, &slices_of(parts, count).concat())
     };
     fn fcntl(fd: c_int, command: c_int, arg: usize) -> c_int where fd >= FIRST_FD => {
         world(|world| match (command, world.object(fd)?) {
             (libc::F_DUPFD_CLOEXEC, epoll @ Object::Epoll(_)) => Ok(world.add_descriptor(epoll)),
             (libc::F_GETFL, Object::File(file)) => Ok(file.flags),
             (libc::F_GETFL, _) => Ok(libc::O_NONBLOCK),
+            (libc::F_SETFL, Object::File(_)) => world.set_direct(fd, arg as c_int & libc::O_DIRECT != 0).map(zero),
             (libc::F_GETFD | libc::F_SETFD | libc::F_SETFL, _) => Ok(0),
             _ => Err(libc::EINVAL),
         })
@@ -220,6 +219,9 @@ replace! {
     fn pwrite64(fd: c_int, bytes: *const u8, len: usize, at: i64) -> isize => {
         files::write(fd, slice::from_raw_parts(bytes, len), Some(at as u64)).map(|len| len as isize)
     };
+    fn pwritev64(fd: c_int, parts: *const libc::iovec, count: c_int, at: i64) -> isize => {
+        files::write_parts(fd, &slices_of(parts, count), at as u64).map(|len| len as isize)
+    };
     fn lseek64(fd: c_int, offset: i64, whence: c_int) -> i64 => files::seek(fd, offset, whence).map(|at| at as i64);
     fn ftruncate64(fd: c_int, size: i64) -> c_int => files::truncate(fd, size as u64).map(zero);
     fn fsync(fd: c_int) -> c_int => files::flush(fd).map(zero);
@@ -303,6 +305,11 @@ fn nanos(time: &timespec) -> Nanos {
 
 unsafe fn find(at: c_int, path: *const c_char) -> Result<Place, Errno> {
     files::find(at, Path::new(OsStr::from_bytes(unsafe { CStr::from_ptr(path) }.to_bytes())))
+}
+
+unsafe fn slices_of<'a>(parts: *const libc::iovec, count: c_int) -> Vec<&'a [u8]> {
+    let parts = unsafe { slice::from_raw_parts(parts, count as usize) }.iter();
+    parts.map(|part| unsafe { slice::from_raw_parts(part.iov_base.cast(), part.iov_len) }).collect()
 }
 
 extern "C" fn start_thread(start: *mut c_void) -> *mut c_void {

@@ -134,6 +134,12 @@ impl World {
         }
     }
 
+    pub(super) fn set_direct(&mut self, fd: i32, is_direct: bool) -> Result<(), Errno> {
+        let file = self.file(fd)?;
+        file.flags = if is_direct { file.flags | libc::O_DIRECT } else { file.flags & !libc::O_DIRECT };
+        Ok(())
+    }
+
     pub(super) fn close_file(&mut self, host: HostId, file: OpenFile) {
         self.hosts[host].disks[file.disk].files.release(file.ino, file.handle);
     }
@@ -358,6 +364,16 @@ pub(super) fn write(fd: i32, bytes: &[u8], at: Option<u64>) -> Result<usize, Err
         flush(fd)?;
     }
     Ok(bytes.len())
+}
+
+/// Writes several buffers at an offset. Like Linux, it refuses a direct write unless all of it is aligned.
+pub(super) fn write_parts(fd: i32, parts: &[&[u8]], at: u64) -> Result<usize, Errno> {
+    let is_direct = world(|world| world.file(fd).map(|file| file.flags))? & libc::O_DIRECT != 0;
+    let numbers = parts.iter().flat_map(|part| [part.as_ptr().addr(), part.len()]);
+    if is_direct && !numbers.chain([at as usize]).all(|number| number.is_multiple_of(BLOCK_BYTES)) {
+        return Err(libc::EINVAL);
+    }
+    write(fd, &parts.concat(), Some(at))
 }
 
 pub(super) fn seek(fd: i32, offset: i64, whence: i32) -> Result<u64, Errno> {

@@ -30,6 +30,10 @@ impl Appender<'_> {
     /// follower is limited by its window and its own account at the brake, and the others have waited like producers.
     pub(in crate::partition) fn submit_all(self, batches: &Bytes, entries: &[Replicated], source: Source) {
         let is_from_leader = source != Source::Outside;
+        if is_from_leader {
+            self.partition.disk.wal.signals().note_following();
+        }
+
         // Most answers without records only move the high watermark, and must not count as traffic.
         let is_quiet = source != Source::CatchUp && !entries.is_empty() && self.count_written(batches.len());
         for Replicated { first, last_offset, leader_epoch, records, bytes, .. } in entries {

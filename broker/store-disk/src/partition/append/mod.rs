@@ -138,7 +138,7 @@ impl Appender<'_> {
                 }
 
                 // Submit while the lock is held, so that entries are in the order of their offsets.
-                self.partition.bypass().submit(Entry {
+                let entry = Entry {
                     kind: EntryKind::Append,
                     tp: self.partition.id,
                     first: base_offset,
@@ -152,7 +152,8 @@ impl Appender<'_> {
                     profile,
                     is_from_leader: false,
                     client: self.partition.arc(),
-                });
+                };
+                self.partition.bypass().submit_produced(entry, state.log.durable_end());
                 drop(state);
 
                 if is_sent_ahead {

@@ -13,6 +13,10 @@ use crate::wal::progress::SharedProgress;
 
 /// The file system can make the files of all of them durable at once. They are started when they are needed.
 const THREADS_MAX: usize = 16;
+/// On a fast disk, a run costs more processor time than waiting. So at a high rate only this many threads work, or one for each
+/// few partitions. The other partitions' runs grow meanwhile.
+const FEW_THREADS: usize = 4;
+const PARTITIONS_PER_THREAD: usize = 3;
 
 /// Writes a partition's next run. Returns whether more entries wait.
 pub(crate) type WriteRun = fn(&Arc<Partition>) -> bool;
@@ -51,6 +55,19 @@ struct State {
     threads: Vec<JoinHandle<()>>,
     /// The threads that have a partition.
     busy: usize,
+    /// Those of them that wait for the log.
+    blocked: usize,
+}
+
+impl State {
+    /// Whether another thread should take a partition.
+    fn has_work(&self) -> bool {
+        let Some(next) = self.waiting.busy.front().filter(|_| self.waiting.quiet.is_empty()) else {
+            return self.waiting.len() > 0;
+        };
+        let few = FEW_THREADS.max((self.busy + self.waiting.len()) / PARTITIONS_PER_THREAD);
+        self.busy.saturating_sub(self.blocked) < few || !next.disk.is_fast_and_busy()
+    }
 }
 
 #[derive(Default)]
@@ -91,9 +108,25 @@ impl BypassThreads {
         }
 
         state.waiting.push(partition, is_quiet);
-        drop(state);
-        self.shared.changed.notify_one();
+        if state.has_work() {
+            drop(state);
+            self.shared.changed.notify_one();
+        }
         true
+    }
+
+    /// Lets another thread work while this one waits for the log.
+    pub(crate) fn while_blocked<T>(&self, wait: impl FnOnce() -> T) -> T {
+        let mut state = lock(&self.shared.state);
+        state.blocked += 1;
+        if state.has_work() {
+            self.shared.changed.notify_one();
+        }
+        drop(state);
+
+        let result = wait();
+        lock(&self.shared.state).blocked -= 1;
+        result
     }
 
     /// Whether several partitions have runs to write.
@@ -145,12 +178,14 @@ impl Shared {
 
     /// `None` once the threads are stopped, and nothing waits.
     fn next_partition(&self) -> Option<Arc<Partition>> {
-        let is_idle =
-            |state: &mut State| state.waiting.len() == 0 && !self.is_stopped.load(Ordering::Relaxed);
+        let is_idle = |state: &mut State| !state.has_work() && !self.is_stopped.load(Ordering::Relaxed);
         let mut state =
             self.changed.wait_while(lock(&self.state), is_idle).unwrap_or_else(PoisonError::into_inner);
         let partition = state.waiting.pop()?;
         state.busy += 1;
+        if state.has_work() {
+            self.changed.notify_one();
+        }
         Some(partition)
     }
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use chronik_logic_data::flow::bypass::BypassMode;
 use chronik_logic_data::metadata::MetadataImage;
-use chronik_logic_data::metadata::config::settings;
+use chronik_logic_data::metadata::config::{ConfigSource, settings};
 use chronik_logic_data::metadata::tier::SparedRecords;
 use chronik_logic_data::scrub;
 
@@ -18,7 +18,8 @@ pub struct LiveSettings {
     pub replica_wait_ms: i64,
     pub scrub: scrub::Policy,
     pub bypass: BypassMode,
-    pub bypass_bytes_min: u64,
+    /// `None` if it is not set, and follows the disk.
+    pub bypass_bytes_min: Option<u64>,
     pub feature_level: u16,
     pub has_had_link: bool,
     pub spared_records: Option<SparedRecords>,
@@ -32,12 +33,13 @@ impl Default for LiveSettings {
 
 impl LiveSettings {
     pub fn of(image: &MetadataImage) -> LiveSettings {
+        let (bypass_bytes, bypass_bytes_source) = settings::WAL_BYPASS_BYTES.get_from(image, |_| true);
         LiveSettings {
             feature_level: image.feature_level(),
             has_had_link: image.next_producer_id() >= chronik_logic_data::log::LINKED_PRODUCER_IDS,
             spared_records: image.tier().spared_records(),
             bypass: settings::WAL_BYPASS.get(image),
-            bypass_bytes_min: settings::WAL_BYPASS_BYTES.get(image),
+            bypass_bytes_min: (bypass_bytes_source != ConfigSource::Default).then_some(bypass_bytes),
             retention_check_ms: settings::LOG_RETENTION_CHECK_INTERVAL_MS.get(image),
             cleaner_backoff_ms: settings::LOG_CLEANER_BACKOFF_MS.get(image),
             cleaner_key_bytes: settings::LOG_CLEANER_DEDUPE_BUFFER_SIZE.get(image),

@@ -2,6 +2,7 @@
 //! tasks of the segment writer.
 
 pub mod bypass_threads;
+pub mod direct_writes;
 pub(crate) mod free_space;
 pub mod live_settings;
 pub mod observer;
@@ -19,9 +20,10 @@ use chronik_base_protocol::ids::Offset;
 use chronik_base_threads::throttle::StopSignal;
 use chronik_logic_data::clock::Now;
 use chronik_logic_data::feature_level::BYPASS_LEVEL;
-use chronik_logic_data::flow::bypass::{AwaitedBy, Conditions, QuietRuns, bypasses};
+use chronik_logic_data::flow::bypass::{AwaitedBy, Conditions, QuietRuns, RUN_BYTES_USUAL, bypasses};
 
 use self::bypass_threads::BypassThreads;
+use self::direct_writes::DirectWrites;
 use self::free_space::FreeSpace;
 use self::live_settings::LiveSettings;
 use self::observer::DataObserver;
@@ -45,8 +47,9 @@ pub struct Disk {
     pub flow: Arc<Flow>,
     pub(crate) metrics: Arc<StorageMetrics>,
     pub bypass_threads: BypassThreads,
-    /// [`LiveSettings::bypass_bytes_min`], for the path of every batch.
-    bypass_bytes_min: AtomicU64,
+    pub direct_writes: DirectWrites,
+    /// [`LiveSettings::bypass_bytes_min`], or 0 if that is not set; for the path of every batch.
+    fixed_bypass_bytes: AtomicU64,
     /// The bytes of all runs that have bypassed the log since the start.
     bypassed_bytes: AtomicU64,
     quiet_runs: QuietRuns,
@@ -87,7 +90,8 @@ impl Disk {
             flow: observer.flow.clone(),
             metrics: observer.metrics.clone(),
             bypass_threads: BypassThreads::default(),
-            bypass_bytes_min: AtomicU64::new(u64::MAX),
+            direct_writes: DirectWrites::default(),
+            fixed_bypass_bytes: AtomicU64::new(u64::MAX),
             bypassed_bytes: AtomicU64::new(0),
             quiet_runs: QuietRuns::default(),
             has_wal_device: device_of(&wal_dir) != device_of(&data_dir),
@@ -117,14 +121,30 @@ impl Disk {
         if live.feature_level >= BYPASS_LEVEL {
             self.wal.allow_bypass();
         }
-        self.bypass_bytes_min.store(live.bypass_bytes_min, Ordering::Relaxed);
+        self.fixed_bypass_bytes.store(live.bypass_bytes_min.unwrap_or(0), Ordering::Relaxed);
         self.live.store(Arc::new(live));
+    }
+
+    /// The size from which a run may bypass the write-ahead log.
+    #[inline]
+    pub(crate) fn bypass_bytes_min(&self) -> u64 {
+        match self.fixed_bypass_bytes.load(Ordering::Relaxed) {
+            0 => self.lowered_bypass_bytes().unwrap_or(RUN_BYTES_USUAL),
+            fixed => fixed,
+        }
+    }
+
+    /// [`Self::bypass_bytes_min`], while small batches have to bypass the log, too.
+    #[inline]
+    pub(crate) fn lowered_bypass_bytes(&self) -> Option<u64> {
+        let follows_disk = self.fixed_bypass_bytes.load(Ordering::Relaxed) == 0 && !self.has_wal_device;
+        self.wal.signals().lowered_run_bytes().filter(|_| follows_disk)
     }
 
     /// Whether a run is large enough to bypass the write-ahead log.
     #[inline]
     pub(crate) fn may_bypass(&self, bytes: u64) -> bool {
-        bytes >= self.bypass_bytes_min.load(Ordering::Relaxed)
+        bytes >= self.bypass_bytes_min()
     }
 
     /// Whether a run should bypass the write-ahead log now. `awaited_by` is called only for a large one.
@@ -137,12 +157,19 @@ impl Disk {
         let live = self.live.load();
         let conditions = Conditions {
             mode: live.bypass,
-            bytes_min: live.bypass_bytes_min,
-            lacks_bandwidth: !self.has_wal_device && self.wal.signals().lacks_bandwidth(),
+            bytes_min: self.bypass_bytes_min(),
+            lacks_bandwidth: self.lowered_bypass_bytes().is_some()
+                || (!self.has_wal_device && self.wal.signals().lacks_bandwidth()),
         };
         self.wal.allows_bypass()
             && !self.bypass_threads.is_stopped()
             && bypasses(bytes, awaited_by, conditions)
+    }
+
+    /// Whether the segments get a high rate, and their device is known to flush fast.
+    fn is_fast_and_busy(&self) -> bool {
+        let signals = self.wal.signals();
+        !self.has_wal_device && signals.has_fast_flushes() && signals.has_high_rate()
     }
 
     /// [`QuietRuns::stays_in_log`]

@@ -1,6 +1,7 @@
 //! What happens after each commit group, apart from its partitions: queues are released, and metrics updated.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use chronik_logic_data::flow::adaptive::Delay;
 use chronik_logic_data::flow::sizes::Sizes;
@@ -74,6 +75,10 @@ impl WalObserver for DataObserver {
 
     fn resized(&self, sizes: Sizes) {
         self.flow.profiles.resize_queues(sizes);
+    }
+
+    fn was_busy(&self, time: Duration) {
+        self.metrics.saturation.wal_thread_busy.inc_by(time.as_secs_f64());
     }
 
     fn has_waiters(&self) -> bool {

@@ -9,7 +9,7 @@ use chronik_logic_data::log::{FirstBatch, PartitionLog, WalSpan};
 use super::{Check, MAX_ATTEMPTS, Source, plan};
 use crate::flow::Transfer;
 use crate::partition::{Partition, ReadBytes, ReadError, Rest};
-use crate::segments::{self, Cursor, KnownDamage, Selected, Selection};
+use crate::segments::{self, Cursor, KnownDamage, ReadAhead, Selected, Selection};
 
 /// Limits the time of one read. A run may be a single record, and each takes a request to the device.
 const PIECES_MAX: usize = 1024;
@@ -143,7 +143,10 @@ impl<'a> DiskRead<'a> {
         }
 
         let Some(place) = place else { return Ok(self.continue_at(to)) };
-        let selected = segments::read(&place, wanted, &|bytes| self.begin_read(bytes))?;
+        self.partition.note_segment_read();
+        let reads_ahead = place.is_sequential && self.partition.disk.wal.pacer().allows_read_ahead();
+        let read_ahead = if reads_ahead { ReadAhead::ByKernel } else { ReadAhead::None };
+        let selected = segments::read(&place, wanted, read_ahead, &|bytes| self.begin_read(bytes))?;
         if selected.bytes.is_empty() && selected.rest == Rest::Nothing && !self.has_batches() {
             // Compaction has removed the rest of this segment.
             return Ok(self.continue_at(place.end_offset.min(to)));

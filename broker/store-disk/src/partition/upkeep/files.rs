@@ -44,9 +44,11 @@ impl<'a> SegmentFiles<'a> {
         self.partition.on_disk().segments.close_old(age_ms, now_ms);
     }
 
-    /// [`Segments::store_recent_marks`](crate::segments::Segments::store_recent_marks)
-    pub fn store_recent_marks(self) {
-        self.partition.on_disk().segments.store_recent_marks();
+    /// Leaves the newest file as the next start and other programs want to find it.
+    pub fn finish_at_stop(self) {
+        let segments = &mut self.partition.on_disk().segments;
+        segments.cut_padding();
+        segments.store_recent_marks();
     }
 
     /// Removes the partition's directories.

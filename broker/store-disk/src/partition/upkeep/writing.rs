@@ -10,12 +10,12 @@ use chronik_base_protocol::ids::{Offset, WalPosition};
 use chronik_base_threads::lock;
 use chronik_logic_data::flow::brake::Unwritten;
 use chronik_logic_data::log::{LogError, ProducerStateMap, Run, WalSpan};
+use chronik_logic_data::simulated_bug;
 use chronik_logic_data::store::bypass_item::BypassItem;
 
 use crate::partition::Partition;
 use crate::partition::on_disk::Unlogged;
 use crate::segments::{Chunk, Limits};
-use crate::wal::files::write_back;
 
 /// Why records have not reached their segment.
 #[derive(Clone, Copy)]
@@ -113,19 +113,38 @@ impl<'a> SegmentWriting<'a> {
         self.partition.on_disk().segments.append(chunk, limits)
     }
 
-    /// Gives about `bytes` of appended batches to the device, within the device limit, and waits for them. They still need a flush,
-    /// which then waits only for the file system's journal, while the device takes the next run.
-    pub fn write_back_segments(self, bytes: u64, is_quiet: bool) -> io::Result<()> {
-        let Some(file) = self.partition.on_disk().segments.unflushed_file() else { return Ok(()) };
-        let _transfer = self.partition.disk.wal.pacer().begin_bypassing_write(bytes, is_quiet);
-        write_back(&file)
+    /// Writes and flushes the batches that the calling thread has appended to the segments. Reads continue meanwhile.
+    pub fn flush_segments(self) -> io::Result<()> {
+        let Some(append) = self.partition.on_disk().segments.unflushed() else { return Ok(()) };
+        let written = if self.partition.writes_directly(append.bytes()) {
+            self.partition.write_directly(&append)?
+        } else {
+            append.write_cached()?
+        };
+
+        let flushed = written.flush()?;
+        self.partition.on_disk().segments.mark_flushed(flushed);
+        Ok(())
     }
 
-    /// Flushes the batches that the calling thread has appended to the segments. Reads continue meanwhile.
-    pub fn flush_segments(self) -> io::Result<()> {
-        let Some(file) = self.partition.on_disk().segments.unflushed_file() else { return Ok(()) };
-        file.sync_data()?;
-        self.partition.on_disk().segments.mark_flushed();
+    /// Like [`Self::flush_segments`], for a run that bypasses the write-ahead log, and the records before it. The device gets
+    /// them within its limit. The flush then waits only for the file system's journal, while the device takes the next run.
+    pub fn flush_bypassing(self, is_quiet: bool) -> io::Result<()> {
+        let Some(append) = self.partition.on_disk().segments.unflushed() else { return Ok(()) };
+        let is_direct = self.partition.writes_directly(append.bytes());
+        let cached = (!is_direct).then(|| append.write_cached()).transpose()?;
+
+        let transfer = self.partition.disk.wal.pacer().begin_bypassing_write(append.bytes(), is_quiet);
+        let written = cached.map_or_else(|| self.partition.write_directly(&append), Ok)?;
+        written.write_back()?;
+        drop(transfer);
+
+        simulated_bug!(ItemBeforeSync => {
+            self.partition.on_disk().segments.mark_flushed(written.skip_flush());
+            return Ok(());
+        });
+        let flushed = written.flush()?;
+        self.partition.on_disk().segments.mark_flushed(flushed);
         Ok(())
     }
 
@@ -160,11 +179,6 @@ impl<'a> SegmentWriting<'a> {
     /// Discards the batches that are not synced.
     pub fn abandon(self) {
         self.partition.on_disk().segments.abandon();
-    }
-
-    /// Only for a planted bug.
-    pub fn skip_flush(self) {
-        self.partition.on_disk().segments.mark_flushed();
     }
 
     pub fn write_succeeded(self) {

@@ -25,6 +25,7 @@ impl SegmentWriter {
         metrics.estimated_rate.set(signals.bytes_per_second() as i64);
         metrics.brake_rate.set(self.disk.flow.brake.bytes_per_second().unwrap_or(0.0) as i64);
         metrics.device_limit.set(signals.device_limit().unwrap_or(0) as i64);
+        metrics.bypass_threshold.set(self.disk.bypass_bytes_min() as i64);
     }
 
     /// Leaves out the partitions that cannot be written: slower producers would not help them.

@@ -165,7 +165,7 @@ impl SegmentWriter {
                 self.partitions
                     .load()
                     .values()
-                    .for_each(|partition| partition.segment_files().store_recent_marks());
+                    .for_each(|partition| partition.segment_files().finish_at_stop());
                 return;
             }
         }

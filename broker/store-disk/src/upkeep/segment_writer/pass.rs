@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use chronik_base_protocol::ids::WalPosition;
-use chronik_logic_data::flow::pacing::{Pressure, TURN_BYTES_MAX, overlapping_bytes, turn_bytes};
+use chronik_logic_data::flow::pacing::{Pressure, Stream, TURN_BYTES_MAX, overlapping_bytes, turn_bytes};
 
 use super::SegmentWriter;
 use super::read_back::ReadBack;
@@ -127,9 +127,7 @@ impl SegmentWriter {
         let Some(&Reverse((oldest, index))) = pass.queue.peek() else { return false };
         let partition = &pass.partitions[index];
         let pressure = self.pressure_for(oldest);
-        if !pass.running.has_room(pressure, || {
-            self.disk.wal.pacer().within_limit(overlapping_bytes(self.planner.record_rate()))
-        }) {
+        if !pass.running.has_room(pressure, || self.overlapping_bytes(pressure)) {
             return false;
         }
 
@@ -184,15 +182,43 @@ impl SegmentWriter {
     /// How urgent the writing is. It rises with the bytes of the WAL that follow the `oldest` unwritten record, and as the
     /// log's growth nears the brake. It is full while others wait for the writer.
     fn pressure_for(&self, oldest: WalPosition) -> Pressure {
-        let least = if oldest < self.replayed_to { Pressure::REPLAYED } else { Pressure::NONE };
+        let least = if self.streams() {
+            Pressure::HIGH
+        } else if oldest < self.replayed_to {
+            Pressure::REPLAYED
+        } else {
+            Pressure::NONE
+        };
         let of_lag = Pressure::of_lag(self.planner.lag(oldest), self.write_window_bytes()).max(least);
         of_lag.max(self.planner.pressure()).max(self.urgency())
+    }
+
+    /// See [`Stream`].
+    fn streams(&self) -> bool {
+        self.disk.wal.signals().has_high_rate()
+    }
+
+    fn stream(&self, pressure: Pressure) -> Option<Stream> {
+        self.streams().then(|| Stream::of(self.planner.record_rate(), pressure, self.write_window_bytes()))
+    }
+
+    fn overlapping_bytes(&self, pressure: Pressure) -> usize {
+        let wanted = match self.stream(pressure) {
+            Some(stream) => stream.overlapping_bytes,
+            None => overlapping_bytes(self.planner.record_rate()),
+        };
+        self.disk.wal.pacer().within_limit(wanted)
     }
 
     /// The sizes for the turn of the partition that is next in the queue.
     fn plan_turn(&self, pass: &Pass<'_>, pressure: Pressure) -> Turn {
         let rate = self.planner.record_rate();
         let pacer = self.disk.wal.pacer();
+        if let Some(stream) = self.stream(pressure) {
+            let bytes = pacer.within_limit(stream.piece_bytes);
+            return Turn { bytes, piece_bytes: bytes, pressure, read_back: pass.read_back.clone() };
+        }
+
         let least = pressure.piece_bytes_min(self.write_window_bytes());
         let piece_bytes = pacer.piece_bytes(rate, pressure).max(pacer.within_limit(least));
 

@@ -9,7 +9,6 @@ use bytes::Bytes;
 use chronik_base_protocol::ids::{Offset, WalPosition};
 use chronik_base_protocol::record_batch::NO_TIMESTAMP;
 use chronik_logic_data::log::{self, Run, SegmentBatches, WalSpan};
-use chronik_logic_data::simulated_bug;
 use chronik_logic_data::store::bypass_item::BypassItem;
 
 use super::read_back::ReadBack;
@@ -93,6 +92,7 @@ impl<'a> SegmentWrite<'a> {
         if let Some(first) = batches.first {
             let chunk = Chunk { pieces: &batches.into_pieces(), first, next: self.state.next(), now_ms };
             self.partition.segment_writing().append_chunk(&chunk, &self.limits)?;
+            self.partition.disk.wal.signals().note_copied(run_bytes as u64);
         }
         Ok(run_bytes)
     }
@@ -152,9 +152,7 @@ impl<'a> SegmentWrite<'a> {
         let (producers, _) = self.state.finish();
 
         writing.append_chunk(&Chunk { pieces: &batches.into_pieces(), first, next, now_ms }, &self.limits)?;
-        writing.write_back_segments(bytes.len() as u64, is_quiet)?;
-        simulated_bug!(ItemBeforeSync => writing.skip_flush());
-        writing.flush_segments()?;
+        writing.flush_bypassing(is_quiet)?;
         let producers = [producers_before, producers].map(|state| state.with_limit(self.producers_max));
         writing.sync_bypassing(first, bytes, producers)
     }
