@@ -1,5 +1,6 @@
 //! Test support, not a stable interface: all tests and benchmarks start and watch their brokers with this crate.
 
+pub mod cgroup;
 pub mod conda;
 pub mod dev_cluster;
 pub mod directory;

@@ -1,6 +1,5 @@
 //! Three brokers with a memory limit, and bursts of the clients that need the most memory. None may be killed, and no record lost.
 
-mod cgroup;
 mod clients;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -19,8 +18,8 @@ use rustix::process::{Resource, Rlimit, Signal, getrlimit, setrlimit};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, sleep_until, timeout};
 
-use self::cgroup::Cgroup;
 use self::clients::{Acknowledged, Kind, LARGE, LARGE_BATCH_BYTES, TIMEOUT, WIDE, batch};
+use chronik_rig::cgroup::Cgroup;
 
 const BURST_INTERVAL: Duration = Duration::from_secs(20);
 /// The average number of clients in a burst, which `--scale` multiplies.

@@ -10,6 +10,7 @@ pub mod cost;
 mod counts;
 mod disk;
 pub mod endurance;
+mod fast_disk;
 pub mod figures;
 mod files;
 mod grid;
@@ -79,7 +80,7 @@ impl<'a> Testbed<'a> {
 /// Options of `cargo xtask bench`.
 #[derive(clap::Args)]
 pub struct Args {
-    /// Rounds; the table shows medians [default: 5, with --cluster, --security or --grid 3].
+    /// Rounds; the table shows medians [default: 5, with --cluster, --security, --fast-disk or --grid 3].
     #[arg(long)]
     rounds: Option<usize>,
     /// One short round, to check that everything works. The results are not meaningful.
@@ -126,6 +127,12 @@ pub struct Args {
     /// Measure a streams group of 200 members with 2,000 tasks; about three minutes.
     #[arg(long, conflicts_with_all = ["cluster", "security", "latency", "grid", "counts", "modelled", "rows", "slow_clients", "large_group"])]
     streams_group: bool,
+    /// Measure bulk loads and backlogs on the machine's own disk, with memory limits; about 15 minutes, as root.
+    #[arg(long, conflicts_with_all = ["cluster", "security", "latency", "grid", "counts", "modelled", "rows", "slow_clients", "large_group", "streams_group"])]
+    fast_disk: bool,
+    /// With --fast-disk: only these loads.
+    #[arg(long, requires = "fast_disk", value_delimiter = ',')]
+    loads: Vec<fast_disk::Load>,
     /// With --neighbours: only beside this work.
     #[arg(long, requires = "neighbours", value_delimiter = ',')]
     beside: Vec<disk::neighbours::Neighbour>,
@@ -182,7 +189,8 @@ pub fn run(root: &Path, args: &Args) -> Result<()> {
     let needs_tools = chosen.iter().any(|row| matches!(row.load, Load::Batches | Load::Read)) && !args.disk
         || args.cases.contains(&disk::Case::Java)
         || args.disk && args.cases.is_empty();
-    let has_java_clients = args.neighbours || args.slow_clients || args.large_group || args.streams_group;
+    let has_java_clients =
+        args.fast_disk || args.neighbours || args.slow_clients || args.large_group || args.streams_group;
     let jars = match args.no_kafka && !needs_tools && !has_java_clients {
         true => None,
         false => Some(kafka::fetch_jars(root)?),
@@ -200,6 +208,13 @@ pub fn run(root: &Path, args: &Args) -> Result<()> {
         };
         if args.disk {
             disk::run(&bed, &selection, &args.cases)?;
+        } else if args.fast_disk {
+            fast_disk::run(
+                &bed,
+                &selection,
+                &args.loads,
+                args.rounds.unwrap_or(if args.quick { 1 } else { 3 }),
+            )?;
         } else if args.neighbours {
             disk::neighbours::run(&bed, root, &selection, &args.beside)?;
         } else if args.large_group {

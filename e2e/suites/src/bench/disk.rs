@@ -14,9 +14,9 @@ use anyhow::{Result, ensure};
 use chronik_faultfs::limited::{FileSystem, Limits};
 use clap::ValueEnum;
 
-pub use self::brokers::{Latency, Program};
+pub use self::brokers::{Latency, Program, Report};
 pub use self::cases::Case;
-pub use self::run::{Measured, Run};
+pub use self::run::{Measured, Run, worst_second};
 use super::Testbed;
 use super::table::{cell, columns, ms};
 
@@ -31,6 +31,8 @@ pub enum Model {
     Gp3,
     /// The same with XFS instead of ext4
     Gp3Xfs,
+    /// XFS on a small part of local NVMe: 60 MB/s, with short flushes and operations to spare
+    Narrow,
     /// The machine's own disk, without a limit; only for the cases that saturate one broker
     Own,
 }
@@ -45,19 +47,24 @@ impl Model {
         match self {
             Model::Slow => Some(gp3_times(0.2)),
             Model::Gp3 | Model::Gp3Xfs => Some(gp3_times(1.0)),
+            Model::Narrow => Some(Limits {
+                bytes_per_second: 60e6,
+                operations_per_second: 100e3,
+                latency: Duration::from_micros(30),
+            }),
             Model::Own => None,
         }
     }
 
     fn file_system(self) -> FileSystem {
-        if self == Model::Gp3Xfs { FileSystem::Xfs } else { FileSystem::Ext4 }
+        if matches!(self, Model::Gp3Xfs | Model::Narrow) { FileSystem::Xfs } else { FileSystem::Ext4 }
     }
 
     /// The length of a case on this disk, as a part of its length on the slow one. A modelled disk is in memory.
     fn time_factor(self) -> f64 {
         match self {
             Model::Slow => 1.0,
-            Model::Gp3 | Model::Gp3Xfs | Model::Own => 0.4,
+            Model::Gp3 | Model::Gp3Xfs | Model::Narrow | Model::Own => 0.4,
         }
     }
 }
@@ -81,11 +88,11 @@ impl<'a> Selection<'a> {
     }
 }
 
-fn all_if_empty<T: ValueEnum>(chosen: &[T]) -> &[T] {
+pub(super) fn all_if_empty<T: ValueEnum>(chosen: &[T]) -> &[T] {
     if chosen.is_empty() { T::value_variants() } else { chosen }
 }
 
-fn name_of(value: &impl ValueEnum) -> String {
+pub(super) fn name_of(value: &impl ValueEnum) -> String {
     value.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
 }
 

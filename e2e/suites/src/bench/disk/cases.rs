@@ -6,6 +6,10 @@ use clap::ValueEnum;
 pub enum Case {
     /// 1,000 producers saturate 1,000 partitions with batches of 16 KiB
     Partitions,
+    /// 128 producers with one batch of 16 KiB each saturate 64 partitions
+    Small,
+    /// The same on three brokers, with three replicas; all records are read back
+    SmallReplicas,
     /// Batches of 256 KiB saturate 6 partitions, with 4 MiB in flight
     Large,
     /// The same with 80 MiB in flight
@@ -36,12 +40,17 @@ pub enum Case {
 
 impl Case {
     pub fn brokers(self) -> usize {
-        if matches!(self, Case::Cluster | Case::Replicas | Case::Rebuild) { 3 } else { 1 }
+        if matches!(self, Case::Cluster | Case::Replicas | Case::SmallReplicas | Case::Rebuild) {
+            3
+        } else {
+            1
+        }
     }
 
     pub fn partitions(self) -> u32 {
         match self {
             Case::Partitions => 1000,
+            Case::Small | Case::SmallReplicas => 64,
             Case::Large
             | Case::Deep
             | Case::Replicas
@@ -66,6 +75,7 @@ impl Case {
             Case::Partitions | Case::Large | Case::Deep | Case::Wide | Case::Replicas | Case::Mixed => 50.0,
             Case::Steady | Case::Crash => 130.0,
             Case::Cluster => 120.0,
+            Case::Small | Case::SmallReplicas => 25.0,
             Case::Rebuild | Case::Java | Case::Librdkafka | Case::Lone | Case::Light => 25.0,
         }
     }
@@ -74,6 +84,8 @@ impl Case {
     pub fn warmup_seconds(self) -> f64 {
         match self {
             Case::Steady | Case::Crash | Case::Light => 3.0,
+            // The brokers lower the threshold of the bypass one after the other.
+            Case::SmallReplicas => 20.0,
             _ => 12.0,
         }
     }
@@ -89,6 +101,8 @@ impl Case {
             Case::Rebuild | Case::Java | Case::Librdkafka => return Vec::new(),
             Case::Mixed => return vec![batches(1, 16, 256), batches(4, 16, 16)],
             Case::Partitions => batches(1000, 5, 16),
+            Case::Small => batches(128, 1, 16),
+            Case::SmallReplicas => format!("{} --verify", batches(128, 1, 16)),
             Case::Large => batches(1, 16, 256),
             Case::Deep | Case::Wide => batches(64, 5, 256),
             Case::Replicas => format!("{} --verify", batches(12, 5, 256)),

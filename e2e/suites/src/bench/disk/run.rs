@@ -40,9 +40,13 @@ impl Measured {
 
     /// The records of the worst second, as a part of the mean.
     pub fn worst_second(&self) -> Option<f64> {
-        let mean = self.records_by_second.iter().sum::<u64>() as f64 / self.records_by_second.len() as f64;
-        self.records_by_second.iter().min().map(|records| *records as f64 / mean)
+        worst_second(&self.records_by_second)
     }
+}
+
+pub fn worst_second(records_by_second: &[u64]) -> Option<f64> {
+    let mean = records_by_second.iter().sum::<u64>() as f64 / records_by_second.len() as f64;
+    records_by_second.iter().min().map(|records| *records as f64 / mean)
 }
 
 pub struct Run<'a> {

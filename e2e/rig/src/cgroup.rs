@@ -22,6 +22,15 @@ impl Cgroup {
         Ok(Cgroup(dir))
     }
 
+    /// Limits a running process from now on.
+    pub fn limit(&self, pid: u32, limit_mib: u64) -> Result<()> {
+        let dir = self.0.join(pid.to_string());
+        fs::create_dir(&dir)?;
+        fs::write(dir.join("memory.limit_in_bytes"), format!("{limit_mib}M"))?;
+        fs::write(dir.join("memory.swappiness"), "0")?;
+        Ok(fs::write(dir.join("cgroup.procs"), pid.to_string())?)
+    }
+
     /// Writes a script into `dir` that runs `program` with a limit of its own, as systemd runs a service. Returns its path.
     pub fn launcher(&self, dir: &Path, program: &Path, limit_mib: u64) -> Result<PathBuf> {
         // Links, so that no path has to be quoted.
