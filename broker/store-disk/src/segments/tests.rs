@@ -1,9 +1,11 @@
 //! Tests of segment files: appending, reading, releasing, replacing, and damage.
 
+use std::fs::OpenOptions;
 use std::os::unix::fs::FileExt;
 
 use chronik_base_protocol::ids::LeaderEpoch;
 use chronik_base_protocol::record_batch::{BatchBuilder, Batches, Crc};
+use chronik_logic_data::log::FirstBatch;
 
 use super::*;
 
