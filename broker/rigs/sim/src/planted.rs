@@ -28,10 +28,10 @@ const LOOPS: [(Bug, &str); 10] = [
     (Bug::NoSpeedEstimate, "gp3-1-light"),
     (Bug::NoModeComparison, "gp3-1-requests"),
     (Bug::NoSizes, "slow-3-buffered"),
-    (Bug::NoDeviceLimit, "gp3-1"),
+    (Bug::NoDeviceLimit, "gp3-1-twice"),
     (Bug::NoPacer, "gp3-1-moderate"),
     (Bug::NoBrake, "gp3-1-wide"),
-    (Bug::NoBypassSwitch, "gp3-1-large"),
+    (Bug::NoBypassSwitch, "nvme-1-large"),
     (Bug::FixedBypassThreshold, "narrow-1"),
     (Bug::NoQuietTopics, "slow-1-rare-batch"),
 ];

@@ -46,6 +46,8 @@ pub struct Load {
     later_disk: Option<Limits>,
     /// `chronik.tail.cache.bytes`. The log has four times as much. The smaller both are, the sooner a load has filled them.
     cache_bytes: u64,
+    /// Besides [`SETTINGS`].
+    settings: &'static [(&'static str, &'static str)],
     /// The topics that ask for all they can get.
     bulk: &'static [Traffic],
     quiet: Option<Traffic>,
@@ -106,7 +108,7 @@ async fn start_cluster(load: &Load) -> (Rc<Cluster>, MetadataResponse) {
     world(|world| world.has_steady_network = true);
     let [cache_bytes, wal_bytes] = [1, 4].map(|factor| (factor * load.cache_bytes).to_string());
     let sizes = [("chronik.tail.cache.bytes", &*cache_bytes), ("chronik.wal.size.bytes", &*wal_bytes)];
-    let cluster = Rc::new(Cluster::without_faults(load.brokers, &[SETTINGS, &sizes].concat()));
+    let cluster = Rc::new(Cluster::without_faults(load.brokers, &[SETTINGS, &sizes, load.settings].concat()));
     // A broker remembers its fastest flush. Its first files are zeroed at once.
     limit_disks(&cluster, Limits { bytes_per_second: 1e12, operations_per_second: 1e9, ..load.disk });
     for broker in cluster.brokers() {

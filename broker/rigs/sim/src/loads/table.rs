@@ -33,7 +33,7 @@ const NARROW: Limits = disk(20.0, 500e3, 30);
 /// A large run takes four operations in a row, in which this disk could write 32 MB.
 const DISTANT: Limits = disk(100.0, 500e3, 80_000);
 
-/// These batches are written twice, so they can get half of the bandwidth.
+/// These batches are written twice, and get half of the bandwidth, until the threshold of the bypass falls.
 const TWICE: Traffic = Traffic {
     topic: "bulk",
     profile: "high",
@@ -67,6 +67,8 @@ const QUIET: Traffic =
     Traffic { topic: "quiet", partitions: 1, batch_bytes: 200, pace: Pace::Every(ms(20)), ..TWICE };
 const RARE_AND_LARGE: Traffic = Traffic { batch_bytes: 140_000, pace: Pace::Every(ms(1_000)), ..QUIET };
 
+const FIXED_THRESHOLD: &[(&str, &str)] = &[("chronik.wal.bypass.bytes", "131072")];
+
 /// Also: weights of 8 to 1 give at least 4 to 1, and no second passes without a response.
 const fn promises(share_min: f64, quiet_p99_max_ms: u64) -> Promises {
     Promises { share_min, ratio: 4.0..16.0, silence_max: ms(1_000), quiet_p99_max: ms(quiet_p99_max_ms) }
@@ -78,6 +80,7 @@ const ON_SLOW: Load = Load {
     disk: SLOW,
     later_disk: None,
     cache_bytes: 32 << 20,
+    settings: &[],
     bulk: &[TWICE],
     quiet: Some(QUIET),
     has_commits: true,
@@ -129,7 +132,7 @@ const fn written_once(load: Load, bulk: &'static [Traffic], quiet_p99_max_ms: u6
 }
 
 pub(super) const LOADS: &[Load] = &[
-    Load { name: "slow-3", ..ON_3_SLOW },
+    Load { name: "slow-3", settings: FIXED_THRESHOLD, ..ON_3_SLOW },
     Load { name: "slow-3-buffered", bulk: &[BUFFERED], ..ON_3_SLOW },
     Load { name: "slow-3-quorum", bulk: &[QUORUM], ..ON_3_SLOW },
     Load { name: "slow-3-replicated", ..written_once(ON_3_SLOW, &[REPLICATED], 250) },
@@ -202,11 +205,13 @@ pub(super) const LOADS: &[Load] = &[
         ..alone(ON_SLOW)
     },
     Load { name: "gp3-1", ..ON_GP3 },
+    Load { name: "gp3-1-twice", settings: FIXED_THRESHOLD, ..ON_GP3 },
     Load { name: "gp3-1-alone", ..alone(ON_GP3) },
     Load { name: "gp3-1-large", ..written_once(ON_GP3, &[ONCE], 40) },
     Load { name: "gp3-1-large-alone", ..written_once(alone(ON_GP3), &[ONCE], 0) },
     Load { name: "gp3-1-commits", quiet: None, ..written_once(ON_GP3, &[ONCE], 40) },
-    Load { name: "gp3-1-weights", bulk: &WEIGHED, ..ON_GP3 },
+    // The threshold falls during the measurement, so the quiet topic has the limit of loads that are written once.
+    Load { name: "gp3-1-weights", bulk: &WEIGHED, promises: promises(0.4, 40), ..ON_GP3 },
     Load {
         name: "gp3-1-wide",
         bulk: &[Traffic { partitions: 200, batch_bytes: 16 << 10, pace: Pace::connections(64), ..TWICE }],
