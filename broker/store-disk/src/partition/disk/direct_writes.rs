@@ -85,7 +85,10 @@ mod tests {
         let are_direct =
             |bytes| [read, unread].map(|id| storage.partition(id).unwrap().writes_directly(bytes));
         assert_eq!(are_direct(1 << 20), [false; 2]);
-        storage.partition(read).unwrap().disk.wal.signals().pretend_high_rate();
+        // The log publishes its readings after a group is delivered, which would end the pretence.
+        let wal = &storage.partition(read).unwrap().disk.wal;
+        wal.stop();
+        wal.signals().pretend_high_rate();
         assert_eq!([are_direct(1 << 20), are_direct(1 << 10)], [[true; 2], [false; 2]]);
 
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
