@@ -127,7 +127,7 @@ pub struct Args {
     /// Measure a streams group of 200 members with 2,000 tasks; about three minutes.
     #[arg(long, conflicts_with_all = ["cluster", "security", "latency", "grid", "counts", "modelled", "rows", "slow_clients", "large_group"])]
     streams_group: bool,
-    /// Measure bulk loads and backlogs on the machine's own disk, with memory limits; about 15 minutes, as root.
+    /// Measure bulk loads and backlogs on the machine's own disk, with memory limits; about 30 minutes, as root.
     #[arg(long, conflicts_with_all = ["cluster", "security", "latency", "grid", "counts", "modelled", "rows", "slow_clients", "large_group", "streams_group"])]
     fast_disk: bool,
     /// With --fast-disk: only these loads.
