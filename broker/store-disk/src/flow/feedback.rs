@@ -1,7 +1,7 @@
 //! The loops that follow the log's writes. The WAL thread runs them after each group.
 
 use chronik_base_protocol::ids::{TopicId, WalPosition};
-use chronik_logic_data::flow::bypass::BypassSwitch;
+use chronik_logic_data::flow::bypass::{BypassSwitch, RUN_BYTES_USUAL};
 use chronik_logic_data::flow::device_limit::DeviceLimit;
 use chronik_logic_data::flow::estimates::{DiskEstimates, Write};
 use chronik_logic_data::flow::quiet::{Allowance, QuietWriter};
@@ -83,7 +83,9 @@ impl Feedback {
             allowance: Allowance::at(WalPosition(group.end.0 + self.bypassed_bytes), now_us),
         });
 
-        let device_limit = (quiet_for_us > 0).then(|| self.device_limit.bytes());
+        // Weights apply only where batches wait. Small ones that bypass the log pass the brake, so the queue has to be short.
+        let is_limited = quiet_for_us > 0 || lowered_run_bytes.is_some_and(|bytes| bytes < RUN_BYTES_USUAL);
+        let device_limit = is_limited.then(|| self.device_limit.bytes());
         let sizes = Sizes::of(&self.disk, device_limit, group.max_in_flight);
         sizes.should_replace(self.sizes).then(|| *self.sizes.insert(sizes))
     }
