@@ -210,8 +210,7 @@ pub(super) const LOADS: &[Load] = &[
     Load { name: "gp3-1-large", ..written_once(ON_GP3, &[ONCE], 40) },
     Load { name: "gp3-1-large-alone", ..written_once(alone(ON_GP3), &[ONCE], 0) },
     Load { name: "gp3-1-commits", quiet: None, ..written_once(ON_GP3, &[ONCE], 40) },
-    // The threshold falls during the measurement, so the quiet topic has the limit of loads that are written once.
-    Load { name: "gp3-1-weights", bulk: &WEIGHED, promises: promises(0.4, 40), ..ON_GP3 },
+    Load { name: "gp3-1-weights", bulk: &WEIGHED, ..ON_GP3 },
     Load { name: "gp3-1-weights-alone", bulk: &WEIGHED, warm_up: ms(5_000), ..alone(ON_GP3) },
     Load {
         name: "gp3-1-wide",
