@@ -137,7 +137,7 @@ impl DiskEstimates {
         self.fastest_ever_us.is_some_and(|us| us <= FAST_FLUSH_US)
     }
 
-    /// The bytes per second that have recently been stored for good, with pauses. Each of two writes of a record counts half. So on
+    /// The recent rate of records, including idle time. A record that is written twice counts half for each write. So on
     /// a saturated disk, it does not depend on how the log and the segment writer share the time.
     pub fn stored_rate(&self) -> f64 {
         self.stored_rate
