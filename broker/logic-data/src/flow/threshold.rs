@@ -40,6 +40,8 @@ pub struct Load {
     /// Whether batches wait at admission.
     pub has_waiters: bool,
     pub is_replicated: bool,
+    /// Whether a setting or the layout of the disks keeps the threshold as it is.
+    pub is_fixed: bool,
 }
 
 #[derive(Debug, Default)]
@@ -66,6 +68,11 @@ impl Threshold {
     /// To be called after each group. Returns the threshold while it is lowered.
     pub fn follow(&mut self, disk: &DiskEstimates, load: Load, now_us: u64) -> Option<u64> {
         simulated_bug!(FixedBypassThreshold => return None);
+        if load.is_fixed {
+            *self = Threshold::default();
+            return None;
+        }
+
         let is_saturated = self.saturated_for_us(disk, load.has_waiters, now_us) >= SETTLE_US;
         if let Some(lowered) = &mut self.lowered {
             if !lowered.continues(disk, load, is_saturated, now_us) {

@@ -59,7 +59,11 @@ impl Feedback {
             self.device_limit.flushed(group.write.took_us, &self.disk, group.max_in_flight, has_held_back);
         }
 
-        let load = Load { has_waiters: group.has_waiters, is_replicated: signals.has_followed() };
+        let load = Load {
+            has_waiters: group.has_waiters,
+            is_replicated: signals.has_followed(),
+            is_fixed: signals.has_fixed_threshold(),
+        };
         let lowered_run_bytes = self.threshold.follow(&self.disk, load, now_us);
         if lowered_run_bytes != signals.lowered_run_bytes() {
             let bytes_per_second = self.disk.stored_rate() as u64;

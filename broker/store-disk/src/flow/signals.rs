@@ -43,6 +43,8 @@ pub struct Signals {
     has_held_back: AtomicBool,
     /// Whether records have come from a leader since the start.
     has_followed: AtomicBool,
+    /// Whether the threshold of the bypass must not be lowered.
+    has_fixed_threshold: AtomicBool,
     /// The runs that have bypassed the log, and of which the WAL thread does not know yet.
     runs: Mutex<Vec<Write>>,
     /// Likewise, the bytes that were copied from the log to segments.
@@ -65,6 +67,7 @@ impl Default for Signals {
             allowance: AtomicU64::default(),
             has_held_back: AtomicBool::default(),
             has_followed: AtomicBool::default(),
+            has_fixed_threshold: AtomicBool::new(true),
             runs: Mutex::default(),
             copied_bytes: AtomicU64::default(),
         }
@@ -153,6 +156,14 @@ impl Signals {
 
     pub(super) fn has_followed(&self) -> bool {
         self.has_followed.load(Relaxed)
+    }
+
+    pub fn set_fixed_threshold(&self, is_fixed: bool) {
+        self.has_fixed_threshold.store(is_fixed, Relaxed);
+    }
+
+    pub(super) fn has_fixed_threshold(&self) -> bool {
+        self.has_fixed_threshold.load(Relaxed)
     }
 
     pub(super) fn note_held_back(&self) {

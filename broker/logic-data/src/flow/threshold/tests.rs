@@ -87,7 +87,7 @@ fn an_attempt_outlasts_the_backlog_of_the_segment_writer() {
 #[test]
 fn a_replica_waits_for_the_others_unless_it_loses_much() {
     let replica =
-        || Model { load: Load { is_replicated: true, has_waiters: false }, ..Model::with_flushes_of(50) };
+        || Model { load: Load { is_replicated: true, ..Load::default() }, ..Model::with_flushes_of(50) };
     let mut model = replica();
     assert_eq!(model.run(10, 1.0, 30, 30), [2]);
     assert!(model.run(1, 0.2, 30, 8).is_empty(), "another one writes its backlog");
@@ -108,4 +108,14 @@ fn a_load_that_ends_during_an_attempt_does_not_delay_the_next() {
     assert_eq!(model.run(3, 1.0, 30, 57), [2]);
     model.now_us += 3_000_000;
     assert_eq!(model.run(10, 1.0, 30, 57), [6, 8]);
+}
+
+#[test]
+fn a_fixed_threshold_is_not_lowered() {
+    let mut model = Model::with_flushes_of(50);
+    assert_eq!(model.run(5, 1.0, 30, 57), [2]);
+    model.load.is_fixed = true;
+    assert_eq!(model.run(100, 1.0, 30, 57), [5]);
+    model.load.is_fixed = false;
+    assert_eq!(model.run(5, 1.0, 30, 57), [106]);
 }

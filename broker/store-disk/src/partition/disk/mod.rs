@@ -20,7 +20,9 @@ use chronik_base_protocol::ids::Offset;
 use chronik_base_threads::throttle::StopSignal;
 use chronik_logic_data::clock::Now;
 use chronik_logic_data::feature_level::BYPASS_LEVEL;
-use chronik_logic_data::flow::bypass::{AwaitedBy, Conditions, QuietRuns, RUN_BYTES_USUAL, bypasses};
+use chronik_logic_data::flow::bypass::{
+    AwaitedBy, BypassMode, Conditions, QuietRuns, RUN_BYTES_USUAL, bypasses,
+};
 
 use self::bypass_threads::BypassThreads;
 use self::direct_writes::DirectWrites;
@@ -121,6 +123,10 @@ impl Disk {
         if live.feature_level >= BYPASS_LEVEL {
             self.wal.allow_bypass();
         }
+
+        let could_gain =
+            live.feature_level >= BYPASS_LEVEL && live.bypass != BypassMode::Never && !self.has_wal_device;
+        self.wal.signals().set_fixed_threshold(live.bypass_bytes_min.is_some() || !could_gain);
         self.fixed_bypass_bytes.store(live.bypass_bytes_min.unwrap_or(0), Ordering::Relaxed);
         self.live.store(Arc::new(live));
     }
@@ -137,8 +143,7 @@ impl Disk {
     /// [`Self::bypass_bytes_min`], while small batches have to bypass the log, too.
     #[inline]
     pub(crate) fn lowered_bypass_bytes(&self) -> Option<u64> {
-        let follows_disk = self.fixed_bypass_bytes.load(Ordering::Relaxed) == 0 && !self.has_wal_device;
-        self.wal.signals().lowered_run_bytes().filter(|_| follows_disk)
+        self.wal.signals().lowered_run_bytes()
     }
 
     /// Whether a run is large enough to bypass the write-ahead log.
