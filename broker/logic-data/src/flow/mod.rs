@@ -11,6 +11,7 @@ pub mod pacing;
 pub mod policy;
 pub mod profile;
 pub mod quiet;
+pub mod simulated_overload;
 pub mod sizes;
 pub mod threshold;
 pub mod tuning;

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use chronik_base_threads::lock;
 use chronik_faultfs::limited::Limits;
+use chronik_logic_data::flow::simulated_overload;
 use chronik_logic_data::metadata::MetadataLimits;
 use chronik_node_config::Config;
 use chronik_server_startup::{run_until, runtime};
@@ -124,6 +125,24 @@ pub struct Cluster {
     pub had_disaster: Cell<bool>,
 }
 
+/// Returns the settings for the bypass and for direct writes, or lets the brokers choose both under a simulated overload.
+fn draw_ways_of_writing(mix: &Mix, has_wal_disk: bool) -> Vec<(&'static str, String)> {
+    let one_of = |values: &[&str]| pick(values).unwrap_or(&"").to_string();
+    // Writes below the threshold of the bypass use the page cache, so that both ways mix within a file.
+    let direct = ("chronik.segment.direct.writes", one_of(&["always", "always", "never"]));
+    if !mix.has(Feature::Bypass) {
+        return vec![direct];
+    }
+
+    let run_bytes = pick([1, 100, 150, 250, 600]).unwrap_or(1);
+    if !has_wal_disk && one_in(2) {
+        simulated_overload::begin(run_bytes);
+        return Vec::new();
+    }
+    let mode = one_of(&["always", "always", "always", "auto"]);
+    vec![direct, ("chronik.wal.bypass", mode), ("chronik.wal.bypass.bytes", run_bytes.to_string())]
+}
+
 impl Cluster {
     pub fn new(mix: &Mix) -> Cluster {
         let one_of = |values: &[&str]| pick(values).unwrap_or(&"").to_string();
@@ -136,18 +155,11 @@ impl Cluster {
             ("chronik.wal.flush.mode", one_of(&["dsync", "fdatasync"])),
             ("chronik.wal.in.flight", one_of(&["1", "auto", "4"])),
             ("num.replica.fetchers", one_of(&["1", "1", "2", "3"])),
-            // Writes below the threshold of the bypass use the page cache, so that both ways mix within a file.
-            ("chronik.segment.direct.writes", one_of(&["always", "always", "never"])),
         ]);
         if mix.has(Feature::Links) {
             settings.extend(AUTHORIZER.map(|(name, value)| (name, value.to_string())));
         }
-        if mix.has(Feature::Bypass) {
-            settings.extend([
-                ("chronik.wal.bypass", one_of(&["always", "always", "always", "auto"])),
-                ("chronik.wal.bypass.bytes", one_of(&["1", "100", "150", "250", "600"])),
-            ]);
-        }
+        settings.extend(draw_ways_of_writing(mix, has_wal_disk));
         let mut racks = None;
         if mix.has(Feature::Balancing) {
             racks = pick(RACKS);

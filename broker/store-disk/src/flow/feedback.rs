@@ -5,6 +5,7 @@ use chronik_logic_data::flow::bypass::{BypassSwitch, RUN_BYTES_USUAL};
 use chronik_logic_data::flow::device_limit::DeviceLimit;
 use chronik_logic_data::flow::estimates::{DiskEstimates, Write};
 use chronik_logic_data::flow::quiet::{Allowance, QuietWriter};
+use chronik_logic_data::flow::simulated_overload;
 use chronik_logic_data::flow::sizes::Sizes;
 use chronik_logic_data::flow::threshold::{Load, Threshold};
 
@@ -64,7 +65,11 @@ impl Feedback {
             is_replicated: signals.has_followed(),
             is_fixed: signals.has_fixed_threshold(),
         };
-        let lowered_run_bytes = self.threshold.follow(&self.disk, load, now_us);
+        let mut lowered_run_bytes = self.threshold.follow(&self.disk, load, now_us);
+        let mut has_high_rate_until_us = self.disk.has_high_rate_until_us();
+        if let Some((run_bytes, until_us)) = simulated_overload::at(now_us).filter(|_| !load.is_fixed) {
+            (lowered_run_bytes, has_high_rate_until_us) = (Some(run_bytes), until_us);
+        }
         if lowered_run_bytes != signals.lowered_run_bytes() {
             let bytes_per_second = self.disk.stored_rate() as u64;
             tracing::debug!(
@@ -82,7 +87,7 @@ impl Feedback {
             has_quiet_until_us: now_us + quiet_for_us,
             lacks_bandwidth_until_us: self.bypass.follow(&self.disk, now_us),
             lowered_run_bytes,
-            has_high_rate_until_us: self.disk.has_high_rate_until_us(),
+            has_high_rate_until_us,
             has_fast_flushes: self.disk.has_fast_flushes(),
             allowance: Allowance::at(WalPosition(group.end.0 + self.bypassed_bytes), now_us),
         });
