@@ -81,11 +81,17 @@ impl Append {
             Ok(()) => Ok(Some(Written { file: self.file.clone(), last_block: Some(last_block) })),
             Err(e) if e.raw_os_error() == Some(libc::EINVAL) => Ok(None),
             Err(e) => {
-                // The block is undefined now, and the page cache has dropped it. If this fails too, a repair has to restore its batches.
-                let _ = self.file.write_all_at(&padded_copy(&[&before]), self.at - lead as u64);
+                // If this fails too, a repair has to restore the block's batches.
+                let _ = self.restore_before(&before);
                 Err(e)
             }
         }
+    }
+
+    /// A direct write that has failed leaves its first block undefined, whose bytes `before` the append may be acknowledged.
+    fn restore_before(&self, before: &[u8]) -> io::Result<()> {
+        self.file.write_all_at(&padded_copy(&[before]), self.at - before.len() as u64)?;
+        self.file.sync_data()
     }
 
     fn read_before(&self, len: usize) -> io::Result<Bytes> {

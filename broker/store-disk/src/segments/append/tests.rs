@@ -148,6 +148,21 @@ fn a_reader_sees_what_is_written_directly_into_a_page_that_it_has_loaded() {
 }
 
 #[test]
+fn earlier_batches_survive_a_direct_write_that_garbles_its_first_block() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut fixture = Fixture::new(dir.path());
+    fixture.take(&Step::Append { value_bytes: 5_000, is_direct: true, end: End::Synced });
+    let pieces = [Bytes::from(batch(1, 5_000))];
+    fixture.segments.append(&Chunk { pieces: &pieces, first: 1, next: 2, now_ms: 0 }, &LIMITS).unwrap();
+
+    let append = fixture.segments.unflushed().unwrap();
+    append.file.write_all_at(&[0xee; BLOCK], BLOCK as u64).unwrap();
+    append.restore_before(&fixture.batches[0][BLOCK..]).unwrap();
+    fixture.segments.abandon();
+    assert!(fixture.contents() == fixture.batches[0]);
+}
+
+#[test]
 fn only_zeros_up_to_the_end_of_the_block_are_padding() {
     let dir = tempfile::tempdir().unwrap();
     let is_padded = |zeros: usize, rest: &[u8]| {
