@@ -60,6 +60,10 @@ const WEIGHED: [Traffic; 2] = [
     Traffic { topic: "heavy", profile: "heavy", partitions: 6, pace: Pace::connections(24), ..TWICE },
     Traffic { profile: "light", pace: Pace::connections(32), ..TWICE },
 ];
+const WEIGHED_LARGE: [Traffic; 2] = [
+    Traffic { batch_bytes: ONCE.batch_bytes, ..WEIGHED[0] },
+    Traffic { batch_bytes: ONCE.batch_bytes, ..WEIGHED[1] },
+];
 /// Each producer waits for its response.
 const ONE_AT_A_TIME: Traffic =
     Traffic { batch_bytes: 2 << 10, pace: Pace::Saturating { connections: 16, in_flight: 1 }, ..TWICE };
@@ -212,6 +216,13 @@ pub(super) const LOADS: &[Load] = &[
     Load { name: "gp3-1-commits", quiet: None, ..written_once(ON_GP3, &[ONCE], 40) },
     Load { name: "gp3-1-weights", bulk: &WEIGHED, ..ON_GP3 },
     Load { name: "gp3-1-weights-alone", bulk: &WEIGHED, warm_up: ms(5_000), ..alone(ON_GP3) },
+    // Weights apply only where batches wait, and the queue has room for many runs that bypass the log.
+    Load {
+        name: "gp3-1-weights-large",
+        bulk: &WEIGHED_LARGE,
+        promises: Promises { ratio: 2.0..16.0, ..promises(0.82, 0) },
+        ..alone(ON_GP3)
+    },
     Load {
         name: "gp3-1-wide",
         bulk: &[Traffic { partitions: 200, batch_bytes: 16 << 10, pace: Pace::connections(64), ..TWICE }],
