@@ -99,18 +99,18 @@ impl Pressure {
 /// The sizes of a segment writer that *streams*. At a high rate, pauses would only make it catch up in bursts, during which the log
 /// stands still. So it works all the time, and gives the device just enough to fill the gaps between the log's groups.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Stream {
+pub struct StreamingSizes {
     pub piece_bytes: usize,
     pub overlapping_bytes: usize,
 }
 
-impl Stream {
+impl StreamingSizes {
     /// `window` is the memory for records. Direct writes copy them once more.
-    pub fn of(rate: &Rate, pressure: Pressure, window: u64) -> Stream {
+    pub fn of(rate: &Rate, pressure: Pressure, window: u64) -> StreamingSizes {
         let usual =
             (rate.bytes_in(STREAM_PIECE_TIME) as usize).clamp(STREAM_PIECE_BYTES_MIN, PIECE_BYTES_MAX);
         let most = (rate.bytes_in(STREAM_OVERLAP_TIME_MAX).min(window / 16) as usize).max(TURN_BYTES_MAX);
-        Stream {
+        StreamingSizes {
             piece_bytes: pressure.grow(usual, PIECE_BYTES_MAX),
             overlapping_bytes: pressure.grow(2 * usual, most),
         }
@@ -156,7 +156,7 @@ mod tests {
     #[test]
     fn a_stream_keeps_two_pieces_in_the_device_until_it_is_behind() {
         let mib = |mib_per_second, pressure, window_mib| {
-            let stream = Stream::of(&rate(mib_per_second), pressure, window_mib * MIB);
+            let stream = StreamingSizes::of(&rate(mib_per_second), pressure, window_mib * MIB);
             [stream.piece_bytes >> 20, stream.overlapping_bytes >> 20]
         };
         assert_eq!([mib(500, Pressure::HIGH, 128), mib(7000, Pressure::HIGH, 128)], [[1, 2], [4, 8]]);

@@ -148,7 +148,7 @@ impl Admitting<'_> {
     /// Reserves room for a batch, unless it has to wait, or others do.
     #[inline]
     pub fn try_reserve(self, profile: &ProfileEntry, size: Size) -> Option<Reservation> {
-        let is_free = !self.flow.waiters.has_waiters.load(Ordering::SeqCst);
+        let is_free = !self.flow.waiters.are_any();
         (is_free && self.take_room(profile, size, 0).is_ok()).then(|| self.reservation(profile.index, size))
     }
 

@@ -11,6 +11,7 @@ use chronik_logic_data::simulated_bug;
 use chronik_logic_data::store::checkpoint::SegmentState;
 
 use super::append::{Append, Flushed, LastBlock};
+use super::chunk::bytes_in;
 use super::index::{self, Entry, Indexed};
 use super::{Chunk, Limits, Segment, Segments, indexed};
 use crate::wal::files::sync_dir;
@@ -49,7 +50,7 @@ impl Segments {
     pub fn append(&mut self, chunk: &Chunk<'_>, limits: &Limits) -> io::Result<()> {
         let Chunk { first, next, now_ms, .. } = *chunk;
         let batches = chunk.batches();
-        let bytes = chunk.bytes();
+        let bytes = bytes_in(chunk.pieces);
         let first_timestamp = batches.first().map_or(NO_TIMESTAMP, |(_, latest)| *latest);
         let max_timestamp = batches.iter().map(|(_, latest)| *latest).fold(NO_TIMESTAMP, i64::max);
 
@@ -138,8 +139,8 @@ impl Segments {
     /// and then calls [`Segments::mark_flushed`].
     pub fn unflushed(&self) -> Option<Append> {
         let (unsynced, (base, file)) = self.unsynced.as_ref().zip(self.active.as_ref())?;
-        let bytes: usize = unsynced.unflushed.iter().map(Bytes::len).sum();
-        let at = unsynced.state.bytes - bytes as u64;
+        let bytes = bytes_in(&unsynced.unflushed);
+        let at = unsynced.state.bytes - bytes;
         let last_block = self.last_block.as_ref().filter(|last| (last.base_offset, last.end) == (*base, at));
 
         (bytes > 0).then(|| Append {

@@ -17,6 +17,7 @@ use chronik_logic_data::simulated_bug;
 use chronik_logic_data::wal::format::{BLOCK, GroupBuffer};
 use rustix::fs::{OFlags, fcntl_setfl};
 
+use super::chunk::bytes_in;
 use crate::wal::buffer::AlignedBuf;
 use crate::wal::files::write_back;
 
@@ -52,7 +53,7 @@ pub(super) struct LastBlock {
 
 impl Append {
     pub fn bytes(&self) -> u64 {
-        self.pieces.iter().map(|piece| piece.len() as u64).sum()
+        bytes_in(&self.pieces)
     }
 
     pub fn write_cached(&self) -> io::Result<Written> {

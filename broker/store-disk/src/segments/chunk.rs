@@ -15,11 +15,11 @@ pub struct Chunk<'a> {
     pub now_ms: i64,
 }
 
-impl Chunk<'_> {
-    pub(super) fn bytes(&self) -> u64 {
-        self.pieces.iter().map(|piece| piece.len() as u64).sum()
-    }
+pub(super) fn bytes_in(pieces: &[Bytes]) -> u64 {
+    pieces.iter().map(|piece| piece.len() as u64).sum()
+}
 
+impl Chunk<'_> {
     /// The header and the latest timestamp of each batch.
     pub(super) fn batches(&self) -> Vec<(BatchHeader, i64)> {
         let mut batches = Vec::new();

@@ -11,7 +11,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use chronik_base_protocol::ids::WalPosition;
-use chronik_logic_data::flow::pacing::{Pressure, Stream, TURN_BYTES_MAX, overlapping_bytes, turn_bytes};
+use chronik_logic_data::flow::pacing::{
+    Pressure, StreamingSizes, TURN_BYTES_MAX, overlapping_bytes, turn_bytes,
+};
 
 use super::SegmentWriter;
 use super::read_back::ReadBack;
@@ -193,18 +195,19 @@ impl SegmentWriter {
         of_lag.max(self.planner.pressure()).max(self.urgency())
     }
 
-    /// See [`Stream`].
+    /// See [`StreamingSizes`].
     fn streams(&self) -> bool {
         self.disk.wal.signals().has_high_rate()
     }
 
-    fn stream(&self, pressure: Pressure) -> Option<Stream> {
-        self.streams().then(|| Stream::of(self.planner.record_rate(), pressure, self.write_window_bytes()))
+    fn streaming_sizes(&self, pressure: Pressure) -> Option<StreamingSizes> {
+        self.streams()
+            .then(|| StreamingSizes::of(self.planner.record_rate(), pressure, self.write_window_bytes()))
     }
 
     fn overlapping_bytes(&self, pressure: Pressure) -> usize {
-        let wanted = match self.stream(pressure) {
-            Some(stream) => stream.overlapping_bytes,
+        let wanted = match self.streaming_sizes(pressure) {
+            Some(sizes) => sizes.overlapping_bytes,
             None => overlapping_bytes(self.planner.record_rate()),
         };
         self.disk.wal.pacer().within_limit(wanted)
@@ -214,8 +217,8 @@ impl SegmentWriter {
     fn plan_turn(&self, pass: &Pass<'_>, pressure: Pressure) -> Turn {
         let rate = self.planner.record_rate();
         let pacer = self.disk.wal.pacer();
-        if let Some(stream) = self.stream(pressure) {
-            let bytes = pacer.within_limit(stream.piece_bytes);
+        if let Some(sizes) = self.streaming_sizes(pressure) {
+            let bytes = pacer.within_limit(sizes.piece_bytes);
             return Turn { bytes, piece_bytes: bytes, pressure, read_back: pass.read_back.clone() };
         }
 
