@@ -79,7 +79,7 @@ fn check_v2(known: &Transaction, request: Request) -> Result<EndAction, Response
     }
 
     if known.owes_new_id_to(request.producer) {
-        return if request.commit { Err(ResponseError::InvalidTxnState) } else { Ok(EndAction::Decide) };
+        return if request.commit { Err(ResponseError::ProducerFenced) } else { Ok(EndAction::Decide) };
     }
 
     // When its epochs were used up, the last EndTxn gave the producer a new id. A retry still has the old one.
@@ -104,6 +104,8 @@ fn check_v2(known: &Transaction, request: Request) -> Result<EndAction, Response
         (State::CompleteCommit, true) | (State::CompleteAbort, false) if is_retry => {
             Ok(EndAction::AlreadyDone)
         }
+        // The coordinator may have aborted it for its timeout. Kafka Streams recovers from this error, and ends on the one below.
+        (State::CompleteAbort, true) if is_retry => Err(ResponseError::ProducerFenced),
         (State::Empty | State::CompleteCommit | State::CompleteAbort, false) if !is_retry => {
             Ok(EndAction::Decide)
         }

@@ -21,7 +21,7 @@ fn a_transaction_that_times_out_is_aborted_at_the_next_check() {
     assert_eq!((fixture.markers[0].producer, fixture.markers[0].commit), (next, false));
     assert_eq!(fixture.end(producer, true), Err(Error::ConcurrentTransactions));
     fixture.write_markers();
-    assert_eq!(fixture.end(producer, true), Err(Error::InvalidTxnState));
+    assert_eq!(fixture.end(producer, true), Err(Error::ProducerFenced));
 }
 
 /// A producer with this epoch, whose transaction has timed out. The coordinator has changed since.
@@ -39,7 +39,7 @@ fn timed_out(epoch: i16) -> (Fixture, Producer) {
 fn a_producer_continues_after_a_timeout_by_aborting_or_by_asking_for_an_epoch() {
     for (epoch, aborts) in [(0, true), (0, false), (LAST_EPOCH, true), (LAST_EPOCH, false)] {
         let (mut fixture, producer) = timed_out(epoch);
-        assert_eq!(fixture.end(producer, true), Err(Error::InvalidTxnState), "a late commit");
+        assert_eq!(fixture.end(producer, true), Err(Error::ProducerFenced), "a late commit");
         let mut resume = || match aborts {
             true => fixture.end(producer, false).unwrap(),
             false => fixture.try_init(ID, Some(producer)).unwrap(),

@@ -70,7 +70,7 @@ fn version_2_without_a_transaction_follows_kafkas_table() {
     // Retried abort, abort, retried commit, commit.
     for (last, expected) in [
         (None, [Fenced, Raised, Fenced, State]),
-        (Some(false), [Same, Raised, State, State]),
+        (Some(false), [Same, Raised, Fenced, State]),
         (Some(true), [State, Raised, Same, State]),
     ] {
         let asked = [(true, false), (false, false), (true, true), (false, true)];

@@ -17,7 +17,8 @@ fn a_decision_is_carried_out_after_a_restart() {
         fixture.restart();
         assert!(fixture.markers.is_empty());
         assert_eq!(fixture.end(first, commit), Ok(second));
-        assert_eq!(fixture.end(first, !commit), Err(Error::InvalidTxnState));
+        let refusal = if commit { Error::InvalidTxnState } else { Error::ProducerFenced };
+        assert_eq!(fixture.end(first, !commit), Err(refusal));
     }
 }
 
