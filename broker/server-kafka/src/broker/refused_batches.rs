@@ -98,6 +98,25 @@ impl RefusedBatches {
         });
     }
 
+    /// Stops waiting for a batch that is refused for good. Later ones still wait for those before it.
+    pub fn give_up(&self, batch: &ProducedBatch<'_>, now_ms: i64) {
+        self.update(batch, now_ms, |periods, key, header| {
+            let Some(refused) = periods.get_mut(key).filter(|refused| refused.reaches(header)) else {
+                return;
+            };
+            *refused = refused.with(header);
+            if header.base_sequence != refused.first_sequence {
+                return;
+            }
+
+            let next = header.last_sequence().wrapping_add(1) & i32::MAX;
+            *refused = Refused { first_sequence: next, length: refused.length - refused.distance_to(next) };
+            if refused.length <= 0 {
+                periods.remove(key);
+            }
+        });
+    }
+
     /// Refuses a batch that follows refused ones, unless the partition knows its producer and so checks that itself.
     pub fn check(
         &self,
@@ -193,6 +212,22 @@ mod tests {
                 .is_ok()));
             assert!(refused.is_empty());
         }
+    }
+
+    #[test]
+    fn nothing_waits_for_a_batch_that_cannot_come_again() {
+        let give_up = |refused: &RefusedBatches, sequence| batch(sequence, |batch| refused.give_up(batch, 1));
+        let refused = refused_at(0);
+        give_up(&refused, 2);
+        assert!(!passes(&refused, 4, 1), "the first one is still awaited");
+
+        give_up(&refused, 0);
+        give_up(&refused, 2);
+        assert_eq!([6, 4].map(|sequence| passes(&refused, sequence, 1)), [false, true]);
+
+        let refused = refused_at(0);
+        give_up(&refused, 0);
+        assert!(refused.is_empty());
     }
 
     #[test]

@@ -131,8 +131,13 @@ async fn append_all(request: &ParsedRequest<'_>, verifications: &Verifications, 
                 }
                 Err(rejected) => appended.outcomes.push(Err(rejected)),
             }
-            if matches!(appended.outcomes.last(), Some(Err(rejected)) if rejected.is_sent_again()) {
-                request.broker.refused_batches.add(batch, steady_ms());
+            if let Some(Err(rejected)) = appended.outcomes.last() {
+                let refused_batches = &request.broker.refused_batches;
+                if rejected.is_sent_again(batch.records) {
+                    refused_batches.add(batch, steady_ms());
+                } else if !refused_batches.is_empty() {
+                    refused_batches.give_up(batch, steady_ms());
+                }
             }
         }
     }

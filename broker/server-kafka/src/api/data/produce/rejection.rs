@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use chronik_base_protocol::ids::Offset;
-use chronik_base_protocol::record_batch::{BatchError, BatchLimits, invalid_records};
+use chronik_base_protocol::record_batch::{BatchError, BatchHeader, BatchLimits, invalid_records};
 use chronik_store_disk::handle::PartitionHandle;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::produce_response::{BatchIndexAndErrorMessage, PartitionProduceResponse};
@@ -66,9 +66,10 @@ impl Rejection {
         Rejection { records, ..Rejection::of_log(partition, error, why) }
     }
 
-    /// Whether clients send the batch again with its sequences. Java splits one that is too large.
-    pub fn is_sent_again(&self) -> bool {
-        self.error.is_retriable() || self.error == ResponseError::MessageTooLarge
+    /// Whether clients send the batch again with its sequences. Java splits one that is too large, if it has several records.
+    pub fn is_sent_again(&self, batch: &[u8]) -> bool {
+        let can_be_split = || BatchHeader::parse(batch).is_ok_and(|header| header.record_count > 1);
+        self.error.is_retriable() || (self.error == ResponseError::MessageTooLarge && can_be_split())
     }
 
     /// Fills in the response. Older versions have no fields for the records and the message, which are then
