@@ -1,5 +1,5 @@
 //! What a topology comes to with the topics of the cluster: the number of its tasks, and of the partitions of its internal
-//! topics. The rules are Kafka's, so that an application can keep the topics that it has got there.
+//! topics. Missing ones get Kafka's numbers. Existing ones may have come from other rules, and must only fit where tasks depend on it.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -101,6 +101,7 @@ impl Layout {
         }
 
         let mut counts = repartition_counts(topology, existing);
+        keep_existing(topology, existing, &mut counts);
         for subtopology in subtopologies {
             for group in &subtopology.copartition_groups {
                 align_joined(subtopology, group, existing, &mut counts)?;
@@ -180,6 +181,13 @@ fn repartition_counts(topology: &Topology, existing: &dyn Fn(&str) -> Option<i32
     counts
 }
 
+/// A repartition topic works with any number of partitions, unless the application states one, or joins it.
+fn keep_existing(topology: &Topology, existing: &dyn Fn(&str) -> Option<i32>, counts: &mut Counts) {
+    let read = topology.subtopologies().iter().flat_map(|subtopology| &subtopology.repartition_source_topics);
+    let adaptable = read.filter(|topic| topic.partitions == 0);
+    counts.extend(adaptable.filter_map(|topic| Some((topic.name.clone(), existing(&topic.name)?))));
+}
+
 /// Topics that are joined must have the same number of partitions. Repartition topics without a stated number adapt.
 fn align_joined(
     subtopology: &Subtopology,
@@ -207,9 +215,9 @@ fn align_joined(
         return Err(wrong_count(detail));
     }
 
-    let widths = repartitioned()
-        .filter_map(|topic| existing(&topic.name).or_else(|| counts.get(&topic.name).copied()));
-    if let Some(count) = first.or_else(|| widths.max()) {
+    let widest_existing = || repartitioned().filter_map(|topic| existing(&topic.name)).max();
+    let widest_computed = || repartitioned().filter_map(|topic| counts.get(&topic.name).copied()).max();
+    if let Some(count) = first.or_else(widest_existing).or_else(widest_computed) {
         counts.extend(repartitioned().map(|topic| (topic.name.clone(), count)));
     }
     Ok(())

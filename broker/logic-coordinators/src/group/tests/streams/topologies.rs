@@ -74,11 +74,34 @@ fn a_group_has_tasks_only_while_its_topics_fit() {
     assert_eq!(with_topics(&[]), not_ready(status::MISSING_SOURCE_TOPICS));
     assert_eq!(with_topics(&TOPICS[..2]), not_ready(status::MISSING_INTERNAL_TOPICS));
     assert_eq!(with_topics(&TOPICS), (vec![], "Stable".to_owned(), 4));
+    assert_eq!(with_topics(&[("in", 3), ("re", 2), ("log", 2)]), (vec![], "Stable".to_owned(), 5));
     assert_eq!(
-        with_topics(&[("in", 3), ("re", 2), ("log", 2)]),
+        with_topics(&[("in", 3), ("re", 3), ("log", 2)]),
         not_ready(status::INCORRECTLY_PARTITIONED_TOPICS)
     );
     assert_eq!(with_topics(&[("in", 3), ("re", 3), ("log", 3)]), (vec![], "Stable".to_owned(), 6));
+}
+
+#[test]
+fn existing_repartition_topics_must_fit_only_joins_statements_and_changelogs() {
+    let is_refused = |topics: &[(&str, i32)], subtopologies| {
+        let answer = join_with(&mut Fixture::with_topics(topics), subtopologies);
+        codes(&answer.response).contains(&status::INCORRECTLY_PARTITIONED_TOPICS)
+    };
+    let [first, second] = word_count().try_into().unwrap();
+    let topics = [("in", 6), ("table", 3), ("re", 2), ("log", 2)];
+    assert!(!is_refused(&topics, word_count()));
+    assert!(is_refused(&topics, vec![first.clone(), with_partitions(second.clone(), 6)]));
+
+    let join = joined(subtopology(1, &["table"], &["re"], &[]), &[0], &[0]);
+    assert!(is_refused(&topics, vec![first, join]));
+
+    assert_eq!(to_create(&topics[..3], word_count()), ["log=2"]);
+    let both_repartitioned = vec![
+        subtopology(0, &["in"], &[], &["re", "other"]),
+        joined(subtopology(1, &[], &["re", "other"], &[]), &[], &[0, 1]),
+    ];
+    assert_eq!(to_create(&topics, both_repartitioned), ["other=2"]);
 }
 
 #[test]
