@@ -1,9 +1,9 @@
-//! Shares the active tasks. The members' numbers of them differ by at most one.
+//! Shares the active tasks. The members' numbers of them differ by at most one, and so do their numbers of stateful ones.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap};
 
-use super::{Problem, Task, WithState};
+use super::{Candidate, Problem, Task, WithState};
 
 struct Shares {
     tasks: Vec<Vec<Task>>,
@@ -14,6 +14,13 @@ struct Shares {
 }
 
 impl Shares {
+    /// Makes room for this many further tasks.
+    fn grow(&mut self, count: usize) {
+        let (total, members) = (self.taken.len() + count, self.tasks.len());
+        self.least = total / members;
+        self.extras = total % members - self.tasks.iter().filter(|tasks| tasks.len() > self.least).count();
+    }
+
     fn has_room(&self, member: usize) -> bool {
         self.tasks[member].len() < self.least + usize::from(self.extras > 0)
     }
@@ -26,29 +33,46 @@ impl Shares {
 }
 
 pub(super) fn assign(problem: &Problem, with_state: &WithState) -> Vec<Vec<Task>> {
-    let (total, members) = (problem.tasks().count(), problem.candidates.len());
     let mut shares = Shares {
-        tasks: vec![Vec::new(); members],
+        tasks: vec![Vec::new(); problem.candidates.len()],
         taken: BTreeSet::new(),
-        least: total / members,
-        extras: total % members,
+        least: 0,
+        extras: 0,
     };
-    keep_previous(problem, with_state, &mut shares);
+    let (stateful, stateless): (Vec<Task>, Vec<Task>) =
+        problem.tasks().partition(|task| problem.is_stateful(*task));
+
+    shares.grow(stateful.len());
+    keep_previous(problem, with_state, &mut shares, |task| problem.is_stateful(task));
     give_to_processes_with_state(problem, with_state, &mut shares);
-    deal_the_rest(problem, &mut shares);
+    deal_the_rest(problem, &stateful, &mut shares);
+
+    // Tasks without state cost little to move, so they even out the totals.
+    shares.grow(stateless.len());
+    keep_previous(problem, with_state, &mut shares, |task| !problem.is_stateful(task));
+    deal_the_rest(problem, &stateless, &mut shares);
     shares.tasks
 }
 
-/// A member with too many tasks gives up those first whose state is on the disk of a member with too few.
-fn keep_previous(problem: &Problem, with_state: &WithState, shares: &mut Shares) {
-    let least = shares.least;
-    let is_short = |member: &usize| problem.candidates[*member].previous.active.len() < least;
-    let is_wanted = |task: &Task| with_state.get(task).is_some_and(|members| members.iter().any(is_short));
+/// A member with too many of the chosen tasks gives up those first whose state is on the disk of a member with too few.
+fn keep_previous(
+    problem: &Problem,
+    with_state: &WithState,
+    shares: &mut Shares,
+    is_chosen: impl Fn(Task) -> bool,
+) {
+    let chosen = |candidate: &Candidate| {
+        candidate.previous.active.iter().copied().filter(|task| is_chosen(*task)).collect()
+    };
+    let previous: Vec<Vec<Task>> = problem.candidates.iter().map(chosen).collect();
+    let is_short: Vec<bool> = previous.iter().map(|tasks| tasks.len() < shares.least).collect();
+    let is_wanted = |task: &Task| {
+        with_state.get(task).is_some_and(|members| members.iter().any(|member| is_short[*member]))
+    };
 
-    for (member, candidate) in problem.candidates.iter().enumerate() {
-        let mut previous = candidate.previous.active.clone();
-        previous.sort_by_cached_key(|task| (is_wanted(task), *task));
-        for task in previous {
+    for (member, mut tasks) in previous.into_iter().enumerate() {
+        tasks.sort_by_cached_key(|task| (is_wanted(task), *task));
+        for task in tasks {
             if shares.has_room(member) && !shares.taken.contains(&task) {
                 shares.give(member, task);
             }
@@ -78,7 +102,7 @@ fn give_to_processes_with_state(problem: &Problem, with_state: &WithState, share
 }
 
 /// Gives each remaining task to the member with the fewest. Among equals, the processes take turns in proportion to their threads.
-fn deal_the_rest(problem: &Problem, shares: &mut Shares) {
+fn deal_the_rest(problem: &Problem, tasks: &[Task], shares: &mut Shares) {
     let mut queue = BinaryHeap::new();
     for threads in problem.processes() {
         let mut by_load = threads.clone();
@@ -89,7 +113,7 @@ fn deal_the_rest(problem: &Problem, shares: &mut Shares) {
         }
     }
 
-    for task in problem.tasks() {
+    for &task in tasks {
         if !shares.taken.contains(&task)
             && let Some(Reverse((load, turn, member))) = queue.pop()
         {

@@ -16,14 +16,18 @@ fn problem(tasks: &[i32], threads: &[usize], standbys: usize) -> Problem {
     }
 }
 
-/// Assigns, checks what must always hold, and makes the result the previous assignment. Returns the active tasks that have moved.
-fn solve(problem: &mut Problem) -> usize {
+/// Assigns, checks what must always hold, and makes the result the previous assignment. Returns the active tasks that have moved,
+/// with state and without.
+fn solve(problem: &mut Problem) -> [usize; 2] {
     let shares = assign(problem);
     let mut active: Vec<Task> = shares.iter().flat_map(|share| share.active.clone()).collect();
     active.sort();
     assert_eq!(active, problem.tasks().collect::<BTreeSet<_>>().into_iter().collect::<Vec<_>>());
     let sizes = || shares.iter().map(|share| share.active.len());
     assert!(sizes().max().unwrap() - sizes().min().unwrap() <= 1);
+    let stateful =
+        || shares.iter().map(|share| share.active.iter().filter(|task| problem.is_stateful(**task)).count());
+    assert!(stateful().max().unwrap() - stateful().min().unwrap() <= 1);
 
     let processes = problem.processes().iter().filter(|threads| !threads.is_empty()).count();
     for task in problem.tasks() {
@@ -42,9 +46,11 @@ fn solve(problem: &mut Problem) -> usize {
         assert_eq!((holders.len(), BTreeSet::from_iter(&holders).len()), (copies, copies), "{task:?}");
     }
 
-    let mut moved = 0;
+    let mut moved = [0; 2];
     for (share, candidate) in shares.into_iter().zip(&mut problem.candidates) {
-        moved += candidate.previous.active.iter().filter(|task| !share.active.contains(task)).count();
+        for task in candidate.previous.active.iter().filter(|task| !share.active.contains(task)) {
+            moved[usize::from(!problem.subtopologies[task.subtopology].is_stateful)] += 1;
+        }
         candidate.previous = share;
     }
     moved
@@ -61,14 +67,17 @@ proptest! {
     ) {
         let mut problem = problem(&tasks, &threads, standbys);
         solve(&mut problem);
-        prop_assert_eq!(solve(&mut problem), 0, "nothing has changed");
+        prop_assert_eq!(solve(&mut problem), [0; 2], "nothing has changed");
 
+        // A member that gets one more stateful task than the others may have to give up one without state.
         let left = problem.candidates.remove(0);
-        prop_assert_eq!(solve(&mut problem), 0, "the others keep theirs");
+        let [stateful, stateless] = solve(&mut problem);
+        prop_assert!(stateful == 0 && stateless < problem.candidates.len(), "the others keep theirs");
 
         problem.candidates.push(Candidate { previous: Share::default(), ..left });
-        let moved = solve(&mut problem);
-        prop_assert_eq!(moved, problem.tasks().count() / problem.candidates.len());
+        let ([stateful, stateless], members) = (solve(&mut problem), problem.candidates.len());
+        prop_assert_eq!(stateful, problem.tasks().filter(|task| problem.is_stateful(*task)).count() / members);
+        prop_assert!(stateful + stateless < problem.tasks().count() / members + members);
     }
 }
 
@@ -109,4 +118,17 @@ fn a_member_that_returns_with_state_gets_those_tasks() {
     problem.candidates.push(Candidate { process: 1, local_state, ..Candidate::default() });
     solve(&mut problem);
     assert_eq!(problem.candidates[1].previous.active, on_disk);
+}
+
+#[test]
+fn a_restart_does_not_gather_the_stateful_tasks_on_one_member() {
+    let mut problem = problem(&[12, 12], &[1, 1, 1], 1);
+    solve(&mut problem);
+    let Share { active, standby } = problem.candidates.remove(0).previous;
+    solve(&mut problem);
+
+    let on_disk = active.into_iter().chain(standby).filter(|task| problem.is_stateful(*task));
+    let local_state = on_disk.map(|task| (task, 100)).collect();
+    problem.candidates.push(Candidate { process: 0, local_state, ..Candidate::default() });
+    assert_eq!(solve(&mut problem), [4, 4]);
 }
