@@ -17,6 +17,7 @@ pub mod expired;
 pub mod feature_level;
 pub mod fence_report;
 pub mod flow;
+pub mod group_type;
 pub mod health;
 pub mod internal_topics;
 pub mod last_rebalance;

@@ -178,7 +178,7 @@ impl Rounds {
         let (groups, unread) = groups?;
         report.problems.extend(unread_settings(unread.intersection(&groups.share_groups)));
         report.notes.extend(unread_settings(unread.difference(&groups.share_groups)));
-        report.notes.extend(groups.streams_note(self.service.metadata.image().feature_level()));
+        report.notes.extend(groups.protocol_notes(self.service.metadata.image().feature_level()));
         if source.topics.contains_key(schemas::TOPIC) {
             self.void_schemas.catch_up(&mut self.source, &topology).await?;
             report.notes.extend(self.void_schemas.notes());

@@ -176,9 +176,9 @@ impl LinkService {
         findings.notes.extend(self.access_notes(&mut client, &source, Purpose::Preview).await);
         findings.notes.extend(source.problems.iter().cloned());
         findings.notes.extend(groups.may_be_incomplete.then(|| Groups::HIDDEN.to_owned()));
-        findings
-            .notes
-            .extend(group_note.into_iter().chain(groups.streams_note(self.metadata.image().feature_level())));
+        findings.notes.extend(
+            group_note.into_iter().chain(groups.protocol_notes(self.metadata.image().feature_level())),
+        );
         if source.topics.contains_key(schemas::TOPIC) {
             let mut void_schemas = VoidSchemas::default();
             void_schemas.catch_up(&mut client, &topology).await?;

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use chronik_logic_data::group_type::GroupType;
 use chronik_logic_data::link::status::some_of;
 use chronik_logic_data::link::{Source, SourceGroup};
 use chronik_logic_data::metadata::config::describe_group;
@@ -154,9 +155,10 @@ impl<'a> Group<'a, '_> {
     /// Notes the defaults that differ, as far as they apply to this type of group.
     fn note_inherited(&mut self) {
         let (found, current) = (self.found, self.image.config(&self.resource()));
+        let Some(prefix) = found.group_type.and_then(GroupType::settings_prefix) else { return };
         let inherited = found.settings.iter().filter(|setting| {
             !setting.is_own
-                && setting.name.starts_with("consumer.") != found.is_share_group
+                && setting.name.starts_with(prefix)
                 && current.is_none_or(|own| !own.contains_key(&setting.name))
         });
 

@@ -1,6 +1,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use chronik_base_protocol::ids::Uuid;
+use chronik_logic_data::group_type::GroupType;
 use chronik_logic_data::link::{Findings, Source, SourceGroup, SourceSetting, SourceTopic};
 use chronik_logic_data::log::{LINKED_PRODUCER_IDS, Writers};
 use chronik_logic_data::metadata::ConfigResource;
@@ -450,7 +451,7 @@ fn with_group(settings: &str) -> Source {
         let (name, value) = setting.split_once(['=', ':']).unwrap();
         SourceSetting { name: name.into(), value: value.into(), is_own: setting.contains('=') }
     });
-    let group = SourceGroup { is_share_group: true, settings: settings.collect() };
+    let group = SourceGroup { group_type: Some(GroupType::Share), settings: settings.collect() };
     Source { groups: [("g".into(), group)].into(), ..source(&["a", "b"]) }
 }
 
@@ -482,6 +483,23 @@ fn the_settings_of_a_group_follow_the_source_unless_they_are_changed_here() {
         assert_eq!(group_settings(&image), group_settings(&here));
         assert!(findings.notes.concat().contains("limit of g was changed here"), "{findings:?}");
         assert_eq!(group_settings(&followed(&image, &with_group("")).0), group_settings(&here));
+    }
+}
+
+#[test]
+fn inherited_settings_are_named_only_for_the_type_of_group_that_they_apply_to() {
+    let mut source = with_group(
+        "streams.num.standby.replicas:1 share.record.lock.duration.ms:45000 consumer.session.timeout.ms:50000",
+    );
+    for group_type in [GroupType::Classic, GroupType::Consumer, GroupType::Share, GroupType::Streams] {
+        source.groups.get_mut("g").unwrap().group_type = Some(group_type);
+        let mut notes = followed(&linked(), &source).1.notes;
+        notes.retain(|note| note.contains(" of g "));
+        assert_eq!(notes.len(), usize::from(group_type != GroupType::Classic), "{notes:?}");
+        assert!(
+            notes.iter().all(|note| note.contains(&format!("setting {}.", group_type.name()))),
+            "{notes:?}"
+        );
     }
 }
 

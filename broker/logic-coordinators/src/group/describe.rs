@@ -1,5 +1,6 @@
 //! DescribeGroups and ListGroups.
 
+use chronik_logic_data::group_type::GroupType;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::GroupId;
 use kafka_protocol::messages::describe_groups_response::{DescribedGroup, DescribedGroupMember};
@@ -13,13 +14,12 @@ use super::{Group, Groups};
 const DEAD: &str = "Dead";
 
 impl Group {
-    /// Its type, as responses and filters name it.
-    pub(super) fn type_name(&self) -> &'static str {
+    pub(super) fn group_type(&self) -> GroupType {
         match self {
-            Group::Classic(_) => "classic",
-            Group::Consumer(_) => "consumer",
-            Group::Share(_) => "share",
-            Group::Streams(_) => "streams",
+            Group::Classic(_) => GroupType::Classic,
+            Group::Consumer(_) => GroupType::Consumer,
+            Group::Share(_) => GroupType::Share,
+            Group::Streams(_) => GroupType::Streams,
         }
     }
 
@@ -77,7 +77,7 @@ pub(super) fn list(groups: &Groups, states: &[String], types: &[String]) -> Vec<
         names.is_empty() || names.iter().any(|filter| filter.trim().eq_ignore_ascii_case(name))
     };
     let listed = groups.iter().map(|(id, group)| {
-        let group_type = group.type_name();
+        let group_type = group.group_type().name();
         let protocol_type = match group {
             Group::Classic(group) => group.protocol_type().cloned().unwrap_or_default(),
             Group::Consumer(_) => StrBytes::from_static_str(CONSUMER),

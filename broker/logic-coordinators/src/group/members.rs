@@ -63,6 +63,6 @@ impl Shard {
                 client_host: name.client_host.to_owned(),
                 partitions,
             });
-        Some((group.type_name(), members.collect()))
+        Some((group.group_type().name(), members.collect()))
     }
 }

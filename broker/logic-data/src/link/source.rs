@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use chronik_base_protocol::ids::{Offset, Uuid};
 
 use super::SourceCompaction;
+use crate::group_type::GroupType;
 use crate::security::acl::Acl;
 use crate::security::quota::{Entity, Kind, Rate};
 
@@ -23,9 +24,10 @@ pub struct Source {
     pub groups: BTreeMap<String, SourceGroup>,
 }
 
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub struct SourceGroup {
-    pub is_share_group: bool,
+    /// `None` if the source has only settings for this id.
+    pub group_type: Option<GroupType>,
     pub settings: Vec<SourceSetting>,
 }
 

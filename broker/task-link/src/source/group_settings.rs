@@ -31,12 +31,10 @@ impl SourceClient {
         if self.spec.groups.is_empty() {
             return Ok(GroupSettings::default());
         }
-        // Classic groups have no settings, and share groups inherit some that matter.
-        let listed = self
-            .groups_with_settings()
-            .await?
-            .unwrap_or_else(|| [&groups.of_new_protocol[..], &groups.of_streams].concat());
-        let all = listed.into_iter().chain(copied).chain(groups.share_groups.iter().cloned());
+        // A group without settings of its own inherits some from the source's brokers.
+        let inheriting = groups.types.iter().filter(|(_, group_type)| group_type.settings_prefix().is_some());
+        let listed = self.groups_with_settings().await?.unwrap_or_default();
+        let all = listed.into_iter().chain(copied).chain(inheriting.map(|(id, _)| id.clone()));
         let mut unread: BTreeSet<String> = all.filter(|id| filters.has_group(id)).collect();
 
         let (mut refused, since) = self
@@ -51,7 +49,7 @@ impl SourceClient {
                 Ok(settings) if unread.remove(&id) => {
                     found.insert(
                         id.clone(),
-                        SourceGroup { is_share_group: groups.share_groups.contains(&id), settings },
+                        SourceGroup { group_type: groups.types.get(&id).copied(), settings },
                     );
                 }
                 Err(ResponseError::GroupAuthorizationFailed) => _ = refused.insert(id),

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::{Context, Result, ensure};
 use chronik_client::{Connection, error_name};
 use chronik_cluster_peer::message::link::GroupOffset;
-use chronik_logic_data::feature_level::STREAMS_GROUPS_LEVEL;
+use chronik_logic_data::group_type::GroupType;
 use chronik_logic_data::link::Filters;
 use chronik_logic_data::link::status::some_of;
 use kafka_protocol::error::ResponseError;
@@ -29,9 +29,7 @@ pub struct Groups {
     /// The consumer groups, by the id of their coordinator.
     pub of_consumers: BTreeMap<i32, Vec<GroupId>>,
     pub share_groups: BTreeSet<String>,
-    /// Those of the consumer groups that use KIP-848, and those that use KIP-1071.
-    pub of_new_protocol: Vec<String>,
-    pub of_streams: Vec<String>,
+    pub types: BTreeMap<String, GroupType>,
     /// The groups that have members, or may have: Kafka reports their state only from 2.6 on.
     in_use: BTreeSet<String>,
     /// The source shows only the groups that the link's user may describe.
@@ -42,11 +40,20 @@ impl Groups {
     pub const HIDDEN: &str = "The source shows only the groups that the link's user may describe. Allow \
                               it Describe on the cluster to see all, or select no groups.";
 
-    pub fn streams_note(&self, feature_level: u16) -> Option<String> {
-        let groups = some_of(self.of_streams.iter().map(String::as_str));
-        (!groups.is_empty() && feature_level < STREAMS_GROUPS_LEVEL).then(|| {
-            format!("The applications of {groups} use group.protocol=streams, which needs feature level {STREAMS_GROUPS_LEVEL} here.")
-        })
+    /// Names the groups whose members could not join here.
+    pub fn protocol_notes(&self, feature_level: u16) -> Vec<String> {
+        let mut too_new: BTreeMap<(&str, u16), Vec<&str>> = BTreeMap::new();
+        for (id, group_type) in &self.types {
+            if let Some(level) = group_type.level_for_members().filter(|level| feature_level < *level) {
+                too_new.entry((group_type.name(), level)).or_default().push(id);
+            }
+        }
+
+        let notes = too_new.into_iter().map(|((protocol, level), ids)| {
+            let groups = some_of(ids);
+            format!("The applications of {groups} use group.protocol={protocol}, which needs feature level {level} here.")
+        });
+        notes.collect()
     }
 }
 
@@ -189,13 +196,10 @@ impl SourceClient {
                 if !["Empty", "Dead"].contains(&&*group.group_state) {
                     groups.in_use.insert(group.group_id.to_string());
                 }
-                if &*group.protocol_type == "streams" {
-                    groups.of_streams.push(group.group_id.to_string());
-                } else if group.group_type.eq_ignore_ascii_case("consumer") {
-                    groups.of_new_protocol.push(group.group_id.to_string());
-                }
+                let group_type = GroupType::of_listed(&group.group_type, &group.protocol_type);
+                groups.types.insert(group.group_id.to_string(), group_type);
 
-                if &*group.protocol_type == "share" {
+                if group_type == GroupType::Share {
                     groups.share_groups.insert(group.group_id.to_string());
                 } else {
                     groups.of_consumers.entry(*id).or_default().push(group.group_id);
