@@ -65,6 +65,8 @@ pub(super) struct Promotion {
     seen: Option<(Snapshot, Instant)>,
     /// Describes the last change that was seen on the source.
     activity: Vec<String>,
+    /// When the quiet period ends, if the last round has found nothing else to wait for.
+    pub quiet_at: Option<Instant>,
 }
 
 impl Round<'_> {
@@ -262,7 +264,11 @@ impl Promotion {
         // seen a truncation, after which the source may have grown to the same end.
         let response_age = round.oldest_response_age(&complete, began);
         let (quiet_period, checking) = snapshot.quiet_period(&offsets.in_use);
+        let is_first_round = self.seen.is_none();
         let unchanged_for = self.note_snapshot(snapshot, began);
+        let is_calm = waiting.is_empty() && (is_first_round || unchanged_for.is_some());
+        self.quiet_at = self.seen.as_ref().filter(|_| is_calm).map(|(_, since)| *since + quiet_period);
+
         let is_quiet = unchanged_for.is_some_and(|time| time >= quiet_period.max(response_age));
         if !is_quiet {
             // Clients that still use the source come first: they cause most other reasons.
