@@ -91,8 +91,9 @@ fn create(
     caller: &Caller,
 ) -> Result<(), Refusal> {
     let id = own(&request.group_id);
-    // A topology takes memory, also if the id is in use already.
-    ctx.admit_new(&id)?;
+    if !groups.contains_key(&id) {
+        ctx.admit_new(&id)?;
+    }
     let mut group = StreamsGroup { topology, ..StreamsGroup::new(id.clone()) };
     let layout = group.layout(ctx.image);
     if let Some(problem) = layout.problem.as_ref().filter(|_| layout.has_too_many_tasks) {

@@ -178,6 +178,14 @@ fn a_topology_counts_as_memory_until_its_group_expires() {
 }
 
 #[test]
+fn an_existing_group_switches_its_protocol_although_the_budget_is_used_up() {
+    let mut fixture = Fixture::with_topics(&TOPICS);
+    fixture.commit_without_member("in", &[(0, 1)]);
+    fixture.shard.set_limits(Limits { batch_bytes_max: 1 << 20, has_room: false });
+    assert_eq!(fixture.streams(Thread::new("a", "A").request()).response.error_code, 0);
+}
+
+#[test]
 fn a_member_that_runs_tasks_cannot_change_its_process() {
     let (mut fixture, threads) = stable(&[("a", "A"), ("b", "B")]);
     let moved = StreamsHeartbeatRequest { process_id: Some(text("B")), ..threads[0].request() };
