@@ -103,6 +103,11 @@ impl LinkService {
                     "The offsets of {groups} are not copied: these are share groups on one cluster, and consumer groups on the \
                      other. Delete them here, or do not select them."
                 ));
+            } else if code == ResponseError::PolicyViolation.code() {
+                report.problems.push(format!(
+                    "The offsets of {groups} are not copied: the groups here have used up chronik.group.memory.bytes. Raise it, or \
+                     select fewer groups."
+                ));
             } else {
                 report.problems.push(format!(
                     "The offsets of {groups} cannot be committed here: {}. The link tries again.",

@@ -138,6 +138,19 @@ fn has_old_format(topic: &SourceTopic) -> bool {
     })
 }
 
+/// `free_bytes` is what the budgets for groups have left on all brokers.
+fn budget_note(groups: usize, free_bytes: usize) -> Option<String> {
+    /// A group with a dozen offsets.
+    const GROUP_BYTES: usize = 6 << 10;
+    (groups * GROUP_BYTES > free_bytes).then(|| {
+        format!(
+            "The {groups} groups may not fit into chronik.group.memory.bytes here, which has room for about {} more. A promotion \
+             would wait for that. Raise it, or select fewer groups.",
+            free_bytes / GROUP_BYTES
+        )
+    })
+}
+
 impl LinkService {
     /// Reads a source to show what a link would copy, without changing anything.
     ///
@@ -179,6 +192,10 @@ impl LinkService {
         findings.notes.extend(
             group_note.into_iter().chain(groups.protocol_notes(self.metadata.image().feature_level())),
         );
+        let memory = self.groups.memory();
+        let free_bytes =
+            memory.limit().saturating_sub(memory.used()) * self.metadata.image().brokers().len();
+        findings.notes.extend(budget_note(groups.types.len(), free_bytes));
         if source.topics.contains_key(schemas::TOPIC) {
             let mut void_schemas = VoidSchemas::default();
             void_schemas.catch_up(&mut client, &topology).await?;
