@@ -151,7 +151,16 @@ spec:
             severity: warning
           annotations:
             summary: "{{ "{{ $labels.namespace }}" }}/{{ "{{ $labels.pod }}" }} will soon refuse new groups or transactional ids."
-            description: Look for an application that leaves groups or ids behind. Or raise chronik.group.memory.bytes or chronik.transaction.memory.bytes.
+            description: Look for an application that leaves groups or ids behind. Or raise chronik.group.memory.bytes or chronik.transaction.memory.bytes, or lower transactional.id.expiration.ms.
+        # A coordinator that moves here makes the memory jump, which has left the window after an hour.
+        - alert: ChronikTransactionalIdsPilingUp
+          expr: max by (namespace, broker_cluster, pod) (predict_linear(chronik_transaction_memory_bytes[1h], 24 * 3600) / chronik_transaction_memory_limit_bytes) > 1
+          for: 2h
+          labels:
+            severity: warning
+          annotations:
+            summary: "{{ "{{ $labels.namespace }}" }}/{{ "{{ $labels.pod }}" }} will refuse new transactional ids within a day."
+            description: Raise chronik.transaction.memory.bytes, or lower transactional.id.expiration.ms. A sink that takes a new id for each checkpoint, as Flink does, keeps parallelism * expiration / checkpoint interval ids of about 700 bytes.
         - alert: ChronikDiskAlmostFull
           expr: chronik_disk_free_bytes{dir="data"} / chronik_disk_size_bytes * 100 < {{ $diskFreePercent }}
           for: 5m

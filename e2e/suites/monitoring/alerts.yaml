@@ -175,7 +175,28 @@ tests:
           - exp_labels: { severity: warning, namespace: shop, broker_cluster: main, pod: main-1 }
             exp_annotations:
               summary: shop/main-1 will soon refuse new groups or transactional ids.
-              description: Look for an application that leaves groups or ids behind. Or raise chronik.group.memory.bytes or chronik.transaction.memory.bytes.
+              description: Look for an application that leaves groups or ids behind. Or raise chronik.group.memory.bytes or chronik.transaction.memory.bytes, or lower transactional.id.expiration.ms.
+
+  - name: a sink that takes a new transactional id for each checkpoint, and a coordinator that moves
+    interval: 5m
+    input_series:
+      - series: chronik_transaction_memory_bytes{namespace="shop",broker_cluster="main",pod="main-1"}
+        values: 0+4x40
+      - series: chronik_transaction_memory_bytes{namespace="shop",broker_cluster="main",pod="main-2"}
+        values: 100+0x5 400+0x34
+      - series: chronik_transaction_memory_limit_bytes{namespace="shop",broker_cluster="main",pod="main-1"}
+        values: 1000+0x40
+      - series: chronik_transaction_memory_limit_bytes{namespace="shop",broker_cluster="main",pod="main-2"}
+        values: 1000+0x40
+    alert_rule_test:
+      - { eval_time: 1h, alertname: ChronikTransactionalIdsPilingUp }
+      - eval_time: 3h
+        alertname: ChronikTransactionalIdsPilingUp
+        exp_alerts:
+          - exp_labels: { severity: warning, namespace: shop, broker_cluster: main, pod: main-1 }
+            exp_annotations:
+              summary: shop/main-1 will refuse new transactional ids within a day.
+              description: Raise chronik.transaction.memory.bytes, or lower transactional.id.expiration.ms. A sink that takes a new id for each checkpoint, as Flink does, keeps parallelism * expiration / checkpoint interval ids of about 700 bytes.
 
   - name: a link whose source goes away
     interval: 1m

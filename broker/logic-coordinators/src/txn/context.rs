@@ -63,7 +63,8 @@ impl Context<'_> {
     pub fn refuse_new(&mut self, id: &StrBytes) -> ResponseError {
         self.step.refusals.push(format!(
             "the new transactional id {} is refused with POLICY_VIOLATION: the ids of this broker have used up \
-             chronik.transaction.memory.bytes; raise it, or lower transactional.id.expiration.ms",
+             chronik.transaction.memory.bytes; raise it, or lower transactional.id.expiration.ms; a sink that takes a new id for each \
+             checkpoint, as Flink's does, keeps parallelism * expiration / checkpoint interval ids of about 700 bytes",
             for_log(id)
         ));
         ResponseError::PolicyViolation
