@@ -1,5 +1,7 @@
 //! DescribeGroups and ListGroups.
 
+use std::collections::BTreeMap;
+
 use chronik_logic_data::group_type::GroupType;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::GroupId;
@@ -72,11 +74,12 @@ fn describe_classic(group: &ClassicGroup) -> DescribedGroup {
 }
 
 /// Both filters ignore case. An unknown type matches nothing.
-pub(super) fn list(groups: &Groups, states: &[String], types: &[String]) -> Vec<ListedGroup> {
-    let matches_any = |names: &[String], name: &str| {
-        names.is_empty() || names.iter().any(|filter| filter.trim().eq_ignore_ascii_case(name))
-    };
-    let listed = groups.iter().map(|(id, group)| {
+pub(super) fn list(groups: &Groups, states: &[StrBytes], types: &[StrBytes]) -> Vec<ListedGroup> {
+    let (mut states, mut types) = (Filter::new(states), Filter::new(types));
+    let wanted = groups
+        .iter()
+        .filter(|(_, group)| types.matches(group.group_type().name()) && states.matches(group.state_name()));
+    let listed = wanted.map(|(id, group)| {
         let group_type = group.group_type().name();
         let protocol_type = match group {
             Group::Classic(group) => group.protocol_type().cloned().unwrap_or_default(),
@@ -89,7 +92,22 @@ pub(super) fn list(groups: &Groups, states: &[String], types: &[String]) -> Vec<
             .with_group_state(StrBytes::from_static_str(group.state_name()))
             .with_group_type(StrBytes::from_static_str(group_type))
     });
-    listed
-        .filter(|group| matches_any(types, &group.group_type) && matches_any(states, &group.group_state))
-        .collect()
+    listed.collect()
+}
+
+/// A filter may be long, and groups have few states and types. So it is searched only once for each.
+struct Filter<'a> {
+    names: &'a [StrBytes],
+    known: BTreeMap<&'static str, bool>,
+}
+
+impl<'a> Filter<'a> {
+    fn new(names: &'a [StrBytes]) -> Filter<'a> {
+        Filter { names, known: BTreeMap::new() }
+    }
+
+    fn matches(&mut self, name: &'static str) -> bool {
+        let search = || self.names.iter().any(|wanted| wanted.trim().eq_ignore_ascii_case(name));
+        self.names.is_empty() || *self.known.entry(name).or_insert_with(search)
+    }
 }

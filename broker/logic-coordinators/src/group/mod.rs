@@ -115,9 +115,10 @@ pub enum Call {
     ConsumerGroupDescribe(GroupId, i16),
     LastRebalance(GroupId),
     /// Empty filters match everything.
+    /// All shards share the filters.
     ListGroups {
-        states: Vec<String>,
-        types: Vec<String>,
+        states: Arc<Vec<StrBytes>>,
+        types: Arc<Vec<StrBytes>>,
     },
     DeleteGroup(GroupId),
     ShareGroupHeartbeat(ShareGroupHeartbeatRequest, Caller),

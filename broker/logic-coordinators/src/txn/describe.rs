@@ -7,7 +7,7 @@ use kafka_protocol::messages::list_transactions_response::TransactionState as Li
 use kafka_protocol::messages::{ProducerId, TopicName, TransactionalId};
 use kafka_protocol::protocol::StrBytes;
 
-use super::Transactions;
+use super::{State, Transactions};
 
 pub(super) fn describe(transactions: &Transactions, id: StrBytes) -> Described {
     let if_unknown =
@@ -35,7 +35,7 @@ pub(super) fn describe(transactions: &Transactions, id: StrBytes) -> Described {
 
 pub(super) fn list(
     transactions: &Transactions,
-    states: &[StrBytes],
+    states: &[State],
     producer_ids: &[i64],
     duration_ms: i64,
     now: &Now,
@@ -45,8 +45,8 @@ pub(super) fn list(
         let name = transaction.state.name();
         let producer_id = transaction.producer.id.0;
         let running_ms = transaction.started_ms.map_or(i64::MAX, |started_ms| now.age_ms(started_ms));
-        if (states.is_empty() || states.iter().any(|state| *state.as_str() == *name))
-            && (producer_ids.is_empty() || producer_ids.contains(&producer_id))
+        if states.contains(&transaction.state)
+            && (producer_ids.is_empty() || producer_ids.binary_search(&producer_id).is_ok())
             && (duration_ms < 0 || running_ms > duration_ms)
         {
             let transaction = Listed::default()

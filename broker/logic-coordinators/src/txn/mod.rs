@@ -19,6 +19,8 @@ mod subjects;
 mod tests;
 mod transaction;
 
+use std::sync::Arc;
+
 use chronik_base_protocol::ids::{ProducerEpoch, ProducerId};
 use chronik_logic_data::clock::Now;
 use chronik_logic_data::expired::Expired;
@@ -135,8 +137,9 @@ pub enum Call {
     Describe(StrBytes),
     /// Empty filters match everything.
     List {
-        states: Vec<StrBytes>,
-        producer_ids: Vec<i64>,
+        states: Vec<State>,
+        /// Sorted, and shared by all shards. If it is empty, all match.
+        producer_ids: Arc<Vec<i64>>,
         /// Only transactions that have been running for longer than this, unless negative (KIP-994).
         duration_ms: i64,
     },

@@ -48,6 +48,13 @@ impl State {
         State::ALL.iter().any(|state| state.name() == name) || ["Dead", "PrepareEpochFence"].contains(&name)
     }
 
+    /// Those that a filter names, or all if it is empty.
+    pub fn matching(filter: &[StrBytes]) -> Vec<State> {
+        let is_named =
+            |state: &State| filter.is_empty() || filter.iter().any(|name| name.as_str() == state.name());
+        State::ALL.into_iter().filter(is_named).collect()
+    }
+
     /// The number of the state in the log.
     pub(super) fn number(self) -> i8 {
         match self {

@@ -141,7 +141,9 @@ async fn a_query_waits_only_for_the_records_that_it_would_show() {
 
     let [mut uncommitted, mut undecided] = ["g", "decided"].map(|group| groups.call("g", fetch(group)));
     let describe = Call::DescribeGroup(GroupId(StrBytes::from_static_str("g")), 5);
-    for call in [fetch("other"), describe, Call::ListGroups { states: Vec::new(), types: Vec::new() }] {
+    for call in
+        [fetch("other"), describe, Call::ListGroups { states: Vec::new().into(), types: Vec::new().into() }]
+    {
         tokio::time::timeout(TIMEOUT, groups.call("g", call)).await.unwrap().unwrap().unwrap();
     }
     assert!(uncommitted.try_recv().is_err() && undecided.try_recv().is_err());

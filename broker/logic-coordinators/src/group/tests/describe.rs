@@ -5,7 +5,7 @@ use super::super::*;
 use super::fixture::*;
 
 fn list(fixture: &mut Fixture, states: &[&str], types: &[&str]) -> Vec<String> {
-    let owned = |names: &[&str]| names.iter().map(|name| name.to_string()).collect();
+    let owned = |names: &[&str]| Vec::from_iter(names.iter().map(|name| text(name))).into();
     let ticket = fixture.call(Call::ListGroups { states: owned(states), types: owned(types) });
     match fixture.answer(ticket) {
         Answer::ListGroups(groups) => groups.iter().map(|group| group.group_id.to_string()).collect(),
@@ -66,7 +66,8 @@ fn groups_are_listed_by_state_and_type_whatever_the_case() {
     let counts = Counts { empty: 1, preparing_rebalance: 1, stable: 1, offsets: 1, ..Counts::default() };
     assert_eq!(fixture.shard.counts(), counts);
 
-    let ticket = fixture.call(Call::ListGroups { states: vec!["Stable".to_string()], types: Vec::new() });
+    let ticket =
+        fixture.call(Call::ListGroups { states: vec![text("Stable")].into(), types: Vec::new().into() });
     let listed = ListedGroup::default()
         .with_group_id(group_id(GROUP))
         .with_protocol_type(text("consumer"))

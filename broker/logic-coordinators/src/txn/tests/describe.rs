@@ -9,8 +9,10 @@ fn describe(fixture: &mut Fixture, id: &str) -> Described {
 }
 
 fn list(fixture: &mut Fixture, states: &[&str], producer_ids: &[i64], duration_ms: i64) -> Vec<String> {
-    let states = states.iter().map(|state| text(state)).collect();
-    match fixture.call(Call::List { states, producer_ids: producer_ids.to_vec(), duration_ms }) {
+    let states = crate::txn::State::matching(&Vec::from_iter(states.iter().map(|state| text(state))));
+    let mut producer_ids = producer_ids.to_vec();
+    producer_ids.sort_unstable();
+    match fixture.call(Call::List { states, producer_ids: producer_ids.into(), duration_ms }) {
         Answer::List(listed) => listed
             .iter()
             .map(|t| format!("{} {}", t.transactional_id.as_str(), t.transaction_state))

@@ -12,9 +12,7 @@ pub const API: Api = Api { key: ApiKey::ListGroups, min: 0, max: 5, serve: crate
 
 fn serve(mut request: Request) -> Result<Reply, Close> {
     let (body, access) = request.open::<ListGroupsRequest>()?;
-    let strings =
-        |filter: Vec<kafka_protocol::protocol::StrBytes>| filter.iter().map(ToString::to_string).collect();
-    let call = Call::ListGroups { states: strings(body.states_filter), types: strings(body.types_filter) };
+    let call = Call::ListGroups { states: body.states_filter.into(), types: body.types_filter.into() };
     let pending = request.broker.groups.call_all(&call);
 
     let broker = request.broker.clone();

@@ -25,9 +25,11 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
     };
 
     let unknown_states = body.state_filters.iter().filter(|name| !State::is_name(name)).cloned().collect();
+    let mut producer_ids: Vec<i64> = body.producer_id_filters.into_iter().map(|id| id.0).collect();
+    producer_ids.sort_unstable();
     let call = Call::List {
-        states: body.state_filters,
-        producer_ids: body.producer_id_filters.iter().map(|id| id.0).collect(),
+        states: State::matching(&body.state_filters),
+        producer_ids: producer_ids.into(),
         duration_ms: body.duration_filter,
     };
     let pending = request.broker.txn.coordinator().call_all(&call);

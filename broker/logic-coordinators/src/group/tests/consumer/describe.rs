@@ -71,7 +71,7 @@ fn it_is_listed_by_type_and_state() {
     let mut fixture = Fixture::with_topics(&[("t", 1)]);
     fixture.beat(Beat::join("a"));
     let mut list = |states: &[&str], types: &[&str]| -> Vec<ListedGroup> {
-        let owned = |names: &[&str]| names.iter().map(|name| name.to_string()).collect();
+        let owned = |names: &[&str]| Vec::from_iter(names.iter().map(|name| text(name))).into();
         let ticket = fixture.call(Call::ListGroups { states: owned(states), types: owned(types) });
         match fixture.answer(ticket) {
             Answer::ListGroups(groups) => groups,
