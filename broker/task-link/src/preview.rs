@@ -193,8 +193,7 @@ impl LinkService {
             group_note.into_iter().chain(groups.protocol_notes(self.metadata.image().feature_level())),
         );
         let memory = self.groups.memory();
-        let free_bytes =
-            memory.limit().saturating_sub(memory.used()) * self.metadata.image().brokers().len();
+        let free_bytes = memory.limit().saturating_sub(memory.used()) * self.metadata.image().brokers().len();
         findings.notes.extend(budget_note(groups.types.len(), free_bytes));
         if source.topics.contains_key(schemas::TOPIC) {
             let mut void_schemas = VoidSchemas::default();
