@@ -23,7 +23,12 @@ impl ProducerStates<'_> {
 
     /// Forgets those that have sent nothing for `expiration_ms`, and returns their number.
     pub fn expire(self, now: &Now, expiration_ms: i64) -> usize {
-        self.partition.state().log.expire_producers(now.clone(), expiration_ms)
+        let expired = self.partition.state().log.expire_producers(now.clone(), expiration_ms);
+        // Otherwise they stay in the checkpoint until the log needs a file, and a start would load them again.
+        if expired > 0 {
+            self.partition.disk.work.request(|tasks| tasks.checkpoint_soon = true);
+        }
+        expired
     }
 
     /// Returns how many it has forgotten.

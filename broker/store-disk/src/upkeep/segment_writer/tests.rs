@@ -85,7 +85,8 @@ fn expired_producers_leave_the_checkpoint() {
     append(&mut storage, 100);
     storage.checkpoint(true).unwrap();
     let partition = storage.partition(id).unwrap();
-    assert_eq!(partition.state_for_test().log.expire_producers(partition.disk.now(), 5_000), 100);
+    assert_eq!(partition.producer_states().expire(&partition.disk.now(), 5_000), 100);
+    assert!(partition.disk.work.lock().checkpoint_soon);
     drop(partition);
     storage.checkpoint(false).unwrap();
     storage.restart();
