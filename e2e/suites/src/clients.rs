@@ -91,6 +91,7 @@ pub fn run(root: &Path, args: &Args) -> Result<()> {
     if let Some(bootstrap) = &args.bootstrap {
         std::fs::create_dir_all(&dir)?;
         let mut tests = Tests::new(&places, bootstrap, dir, chosen, &report)?;
+        tests.may_be_kafka = true;
         tests.first_life();
         tests.disturb(None, args.mixed);
         tests.exactly_once(|| ());

@@ -1,4 +1,5 @@
-//! Kafka Streams counts words with `exactly_once_v2` under both group protocols, while it and the brokers are killed.
+//! Kafka Streams counts words with `exactly_once_v2` under both group protocols, while it and the brokers are killed. Its first
+//! commit comes after the timeout of its transaction.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -19,8 +20,9 @@ const DEATHS: usize = 2;
 /// The values of `group.protocol`, each with the name of its test.
 const PROTOCOLS: [(&str, &str); 2] = [("classic", "streams"), ("streams", "streams group")];
 
-/// With these, a streams group replaces a killed program as soon as a classic group does.
-pub const BROKER_SETTINGS: [&str; 5] = [
+/// With these, a streams group replaces a killed program as soon as a classic group does, and a timeout is noticed at once.
+pub const BROKER_SETTINGS: [&str; 6] = [
+    "transaction.abort.timed.out.transaction.cleanup.interval.ms=1000",
     "group.streams.min.session.timeout.ms=6000",
     "group.streams.session.timeout.ms=6000",
     "group.streams.min.heartbeat.interval.ms=500",
@@ -50,7 +52,7 @@ impl<'t, 'a> Counting<'t, 'a> {
         let input = format!("{}.{}.{protocol}.lines", tests.prefix, client.name);
         let args = [input, tests.dir.join("streams").to_string_lossy().into_owned(), protocol.to_owned()];
         tests.said(client, "lines", 0, LINES, &args[..1])?;
-        let program = start(tests, client, &args)?;
+        let program = if tests.may_be_kafka { start } else { start_with_late_commit }(tests, client, &args)?;
         let mut counting = Counting { tests, client, since, name, args, written: LINES, program };
         counting.make_progress().context("at first")?;
         Ok(counting)
@@ -93,6 +95,14 @@ impl<'t, 'a> Counting<'t, 'a> {
 
 fn start(tests: &Tests<'_>, client: &Client, args: &[String]) -> Result<Running> {
     tests.program(client, "streams", 0, 0)?.args(args).start()
+}
+
+fn start_with_late_commit(tests: &Tests<'_>, client: &Client, args: &[String]) -> Result<Running> {
+    let mut program = start(tests, client, &[args, &["late".to_owned()]].concat())?;
+    until("it has recovered from a late commit", WITHIN, || {
+        Ok(program.new_lines()?.iter().any(|line| line == "recovered from a late commit"))
+    })?;
+    Ok(program)
 }
 
 impl<'a> Tests<'a> {

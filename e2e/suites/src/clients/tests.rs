@@ -31,6 +31,8 @@ pub struct Tests<'a> {
     identity: Option<Identity>,
     /// A directory with further settings of the programs, in the files of an identity.
     pub settings_dir: Option<PathBuf>,
+    /// Whether the server may be Kafka 4.4.0, where a commit after its timeout ends Kafka Streams.
+    pub may_be_kafka: bool,
     pub prefix: String,
     /// For what programs leave on the disk.
     pub dir: PathBuf,
@@ -54,6 +56,7 @@ impl<'a> Tests<'a> {
             bootstrap,
             identity: None,
             settings_dir: None,
+            may_be_kafka: false,
             prefix,
             dir,
             clients,

@@ -18,6 +18,7 @@ import org.apache.kafka.common.serialization.LongDeserializer;
 import org.apache.kafka.common.serialization.Serdes;
 import org.apache.kafka.common.serialization.StringDeserializer;
 import org.apache.kafka.common.utils.Bytes;
+import org.apache.kafka.streams.KafkaClientSupplier;
 import org.apache.kafka.streams.KafkaStreams;
 import org.apache.kafka.streams.StreamsBuilder;
 import org.apache.kafka.streams.StreamsConfig;
@@ -25,6 +26,7 @@ import org.apache.kafka.streams.kstream.Consumed;
 import org.apache.kafka.streams.kstream.Grouped;
 import org.apache.kafka.streams.kstream.Materialized;
 import org.apache.kafka.streams.kstream.Produced;
+import org.apache.kafka.streams.processor.internals.DefaultKafkaClientSupplier;
 import org.apache.kafka.streams.state.KeyValueStore;
 
 /** Kafka Streams: words counted exactly once, by way of a repartition topic and a store with its changelog. */
@@ -58,7 +60,10 @@ final class WordCount {
         }
     }
 
-    /** Counts words until SIGTERM. Arguments: the input topic, a directory for the state, and perhaps the group protocol. */
+    /**
+     * Counts words until SIGTERM. Arguments: the input topic, a directory for the state, perhaps the group protocol, and
+     * perhaps {@code late} for a {@link LateCommit}.
+     */
     static void run(Arguments args) throws Exception {
         String input = args.topics().get(0);
         StreamsBuilder builder = new StreamsBuilder();
@@ -89,9 +94,11 @@ final class WordCount {
             settings.put(StreamsConfig.consumerPrefix(ConsumerConfig.SESSION_TIMEOUT_MS_CONFIG), 6000);
             settings.put(StreamsConfig.consumerPrefix(ConsumerConfig.HEARTBEAT_INTERVAL_MS_CONFIG), 500);
         }
-        settings.put(StreamsConfig.producerPrefix(ProducerConfig.TRANSACTION_TIMEOUT_CONFIG), 10_000);
+        boolean isLate = args.topics().contains("late");
+        settings.put(StreamsConfig.producerPrefix(ProducerConfig.TRANSACTION_TIMEOUT_CONFIG), isLate ? 5_000 : 10_000);
+        KafkaClientSupplier clients = isLate ? new LateCommit(args) : new DefaultKafkaClientSupplier();
         Termination.handle();
-        try (KafkaStreams streams = new KafkaStreams(builder.build(), settings)) {
+        try (KafkaStreams streams = new KafkaStreams(builder.build(), settings, clients)) {
             streams.start();
             while (!Termination.askedWithin(100)) {
                 Check.that(streams.state() != KafkaStreams.State.ERROR, "Kafka Streams is in the state ERROR");
