@@ -213,7 +213,11 @@ fn the_parser_of_produce_agrees_with_guard_and_decoder() {
         for _ in 0..1000 {
             let mut body = wire::body(request, version, &mut random);
             assert!(produce::compare(version, &body, &Limits::default()));
-            produce::compare(version, &body, &Limits { decoded_bytes_max: random.below(2000) });
+            produce::compare(
+                version,
+                &body,
+                &Limits { decoded_bytes_max: random.below(2000), ..Limits::default() },
+            );
             mutate(&mut body, &mut random);
             accepted += usize::from(produce::compare(version, &body, &Limits::default()));
         }

@@ -28,7 +28,7 @@ fuzz_target!(
 
 fn run(data: &[u8]) {
     let &[key, version, ref body @ ..] = data else { return };
-    let limits = Limits { decoded_bytes_max: 16 << 20 };
+    let limits = Limits { decoded_bytes_max: 16 << 20, ..Limits::default() };
     let (api_key, version) = (i16::from(key), i16::from(version.cast_signed()));
     // With any key, so that this parser gets every input.
     every_request::produce::compare(version, body, &limits);

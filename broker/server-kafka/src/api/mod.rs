@@ -150,15 +150,15 @@ pub fn is_served(api_key: i16, version: i16) -> bool {
     find(api_key).is_some_and(|api| (api.min..=api.max).contains(&version))
 }
 
-/// Checks a body with the guard, and returns the memory that its handler needs to decode it. Allocates nothing.
-pub fn check_body(head: &RequestHead, body: &[u8]) -> Result<usize, GuardError> {
-    let limits = guard::Limits::default();
+/// Checks a body with the guard, and returns the memory that its handler needs to decode and answer it. Allocates nothing.
+pub fn check_body(head: &RequestHead, body: &[u8], memory_bytes: usize) -> Result<usize, GuardError> {
+    let limits = guard::Limits::for_memory(memory_bytes);
     let cost = if head.api_key == ApiKey::Produce as i16 {
         guard::parse_produce(head.version, body, &limits, &mut |_| {})?.cost
     } else {
         guard::check_body(head.api_key, head.version, body, &limits)?
     };
-    Ok(cost.decoded_bytes)
+    Ok(cost.handled_bytes())
 }
 
 /// Passes a request to its handler.

@@ -345,12 +345,13 @@ impl Reader<'_> {
             client_id: facts.client_id.map(|id| self.client_id.of(&id)),
         };
         let header_bytes = facts.header_bytes;
-        // A body must pass the guard before it is decoded. The guard also says how much memory the decoded form will take.
+        // A body must pass the guard before it is decoded. The guard also says how much memory its handler will take.
         // Requests that are not served are not decoded: `api::dispatch` closes the connection, or answers an ApiVersions.
         let mut cost = REQUEST_OVERHEAD_BYTES;
         if api::is_served(head.api_key, head.version) {
-            let decoded_bytes = api::check_body(&head, &frame[header_bytes..]);
-            cost += decoded_bytes.map_err(|e| self.protocol_error(&format!("{}: {e}", name_of(&head))))?;
+            let handled_bytes =
+                api::check_body(&head, &frame[header_bytes..], self.broker.config.request_memory_bytes);
+            cost += handled_bytes.map_err(|e| self.protocol_error(&format!("{}: {e}", name_of(&head))))?;
         }
 
         let bytes = frame.len();

@@ -28,23 +28,42 @@ pub use produce::{Produce, ProducedBatch, TopicRef, parse_produce};
 pub use shape::{Field, Kind, Message, Struct, Tagged, Versions};
 pub use shapes::REQUESTS;
 
-/// The most elements in all arrays of a request. A partition's number takes 4 bytes there, but a hundred in the response.
-pub const ELEMENTS_MAX: usize = 1_000_000;
+/// The most elements in all arrays of a request, however much memory there is.
+const ELEMENTS_MAX: usize = 1_000_000;
+
+/// What a handler may allocate for an element: its call to a coordinator or a partition, and its part of the response.
+const RESULT_BYTES: usize = 1 << 10;
+/// The results of this many are not charged, so that usual requests count as small, and pass while large ones wait for memory.
+const FREE_RESULTS: usize = 1 << 10;
+/// However little memory is set, a request may have this many elements.
+const ELEMENTS_ALLOWED_MIN: usize = 1 << 16;
 
 /// Enough for the metadata of a million partitions.
-const RESPONSE_LIMITS: Limits = Limits { decoded_bytes_max: 256 << 20 };
+const RESPONSE_LIMITS: Limits = Limits { decoded_bytes_max: 256 << 20, elements_max: usize::MAX };
 
 /// The limits for a request.
 #[derive(Debug, Clone, Copy)]
 pub struct Limits {
     /// The heap that decoding one request may take, in bytes, in addition to the request's own buffer.
     pub decoded_bytes_max: usize,
+    /// In all arrays together.
+    pub elements_max: usize,
+}
+
+impl Limits {
+    /// Such that the results of one request fit into the memory for all requests.
+    pub fn for_memory(bytes: usize) -> Limits {
+        Limits {
+            elements_max: (bytes / RESULT_BYTES).clamp(ELEMENTS_ALLOWED_MIN, ELEMENTS_MAX),
+            ..Limits::default()
+        }
+    }
 }
 
 impl Default for Limits {
     /// 64 MiB, which is some 700,000 partitions in one request.
     fn default() -> Limits {
-        Limits { decoded_bytes_max: 64 << 20 }
+        Limits { decoded_bytes_max: 64 << 20, elements_max: ELEMENTS_MAX }
     }
 }
 
@@ -57,6 +76,15 @@ pub struct Cost {
     pub decoded_bytes: usize,
     /// Where the body ends, in bytes. Like Kafka, we ignore what follows.
     pub body_bytes: usize,
+    /// Of all arrays.
+    pub elements: usize,
+}
+
+impl Cost {
+    /// The heap for decoding the request, and for a result of each element.
+    pub fn handled_bytes(&self) -> usize {
+        self.decoded_bytes + self.elements.saturating_sub(FREE_RESULTS) * RESULT_BYTES
+    }
 }
 
 /// Why a request was rejected. The connection cannot be used after it, except that an unsupported version of
@@ -72,8 +100,10 @@ pub enum GuardError {
     Malformed { field: &'static str, at: usize, flaw: Flaw },
     #[error("{field} at byte {at}: decoding would take {decoded_bytes} bytes or more, over {max}")]
     TooMuchMemory { field: &'static str, at: usize, decoded_bytes: usize, max: usize },
-    #[error("{field} at byte {at}: the request has more than {ELEMENTS_MAX} elements")]
-    TooManyElements { field: &'static str, at: usize },
+    #[error(
+        "{field} at byte {at}: the request has more than {max} elements; chronik.request.memory.bytes allows one for each KiB, up to {ELEMENTS_MAX}"
+    )]
+    TooManyElements { field: &'static str, at: usize, max: usize },
 }
 
 /// What is wrong with a field.
@@ -110,7 +140,7 @@ pub fn request(api_key: i16) -> Result<&'static Message, GuardError> {
 /// # Errors
 /// [`GuardError`] if the request must not be decoded.
 pub fn check_body(api_key: i16, version: i16, body: &[u8], limits: &Limits) -> Result<Cost, GuardError> {
-    walk::check(request(api_key)?, version, body, limits, ELEMENTS_MAX)
+    walk::check(request(api_key)?, version, body, limits)
 }
 
 /// Checks the body of a response.
@@ -120,7 +150,7 @@ pub fn check_body(api_key: i16, version: i16, body: &[u8], limits: &Limits) -> R
 pub fn check_response(api_key: i16, version: i16, body: &[u8]) -> Result<Cost, GuardError> {
     let row = usize::try_from(api_key).ok().and_then(|key| response_shapes::RESPONSES.get(key));
     let response = row.copied().flatten().ok_or(GuardError::UnknownApi { api_key })?;
-    walk::check(response, version, body, &RESPONSE_LIMITS, usize::MAX)
+    walk::check(response, version, body, &RESPONSE_LIMITS)
 }
 
 #[cfg(test)]
@@ -240,7 +270,8 @@ mod tests {
         body.extend([0, 0, 0, 0]);
         let refused = check_body(3, 9, &body, &Limits::default()).unwrap_err();
         assert!(matches!(refused, GuardError::TooMuchMemory { at: 0, .. }), "{refused}");
-        let cost = check_body(3, 9, &body, &Limits { decoded_bytes_max: 1 << 30 }).unwrap();
+        let cost =
+            check_body(3, 9, &body, &Limits { decoded_bytes_max: 1 << 30, ..Limits::default() }).unwrap();
         assert!(cost.decoded_bytes >= 72_000_000);
     }
 

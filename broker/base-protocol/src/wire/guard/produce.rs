@@ -6,7 +6,7 @@
 use kafka_protocol::messages::ApiKey;
 
 use super::walk::{Checked, Walk};
-use super::{Cost, ELEMENTS_MAX, Flaw, GuardError, Limits};
+use super::{Cost, Flaw, GuardError, Limits};
 use crate::ids::{TopicId, Uuid};
 
 /// From this version on, requests contain topic ids instead of names (KIP-516).
@@ -54,7 +54,7 @@ pub fn parse_produce<'a>(
     visit: &mut dyn FnMut(ProducedBatch<'a>),
 ) -> Result<Produce<'a>, GuardError> {
     let message = super::request(ApiKey::Produce as i16)?;
-    let mut walk = Walk::new(message, version, body, limits, ELEMENTS_MAX)?;
+    let mut walk = Walk::new(message, version, body, limits)?;
     let transactional_id = walk.string("Produce.TransactionalId")?;
     let acks = walk.input.int16("Produce.Acks")?;
     let timeout_ms = walk.input.int32("Produce.TimeoutMs")?;

@@ -17,14 +17,8 @@ const TAG_MAP_ENTRY: usize = 104;
 pub(super) type Checked<T = ()> = Result<T, GuardError>;
 
 /// Checks a body.
-pub(super) fn check(
-    message: &Message,
-    version: i16,
-    body: &[u8],
-    limits: &Limits,
-    elements_max: usize,
-) -> Checked<Cost> {
-    let mut walk = Walk::new(message, version, body, limits, elements_max)?;
+pub(super) fn check(message: &Message, version: i16, body: &[u8], limits: &Limits) -> Checked<Cost> {
+    let mut walk = Walk::new(message, version, body, limits)?;
     walk.structure(message.body, message.name)?;
     Ok(walk.cost())
 }
@@ -157,13 +151,7 @@ pub(super) struct Walk<'a> {
 
 impl<'a> Walk<'a> {
     #[inline]
-    pub(super) fn new(
-        message: &Message,
-        version: i16,
-        body: &'a [u8],
-        limits: &Limits,
-        elements_max: usize,
-    ) -> Checked<Walk<'a>> {
+    pub(super) fn new(message: &Message, version: i16, body: &'a [u8], limits: &Limits) -> Checked<Walk<'a>> {
         if !message.versions.contain(version) {
             let Versions(first, last) = message.versions;
             return Err(GuardError::UnsupportedVersion { name: message.name, version, first, last });
@@ -173,14 +161,14 @@ impl<'a> Walk<'a> {
             version,
             flexible: version >= message.flexible_from,
             elements: 0,
-            elements_max,
+            elements_max: limits.elements_max,
             decoded_bytes: DECODE_BASE,
             decoded_bytes_max: limits.decoded_bytes_max,
         })
     }
 
     pub(super) fn cost(&self) -> Cost {
-        Cost { decoded_bytes: self.decoded_bytes, body_bytes: self.input.at }
+        Cost { decoded_bytes: self.decoded_bytes, body_bytes: self.input.at, elements: self.elements }
     }
 
     /// The recursion is limited by the nesting of the schema, because no shape contains itself.
@@ -269,7 +257,7 @@ impl<'a> Walk<'a> {
         self.charge(count.saturating_mul(memory), at, path)?;
         self.elements += count;
         if self.elements > self.elements_max {
-            return Err(GuardError::TooManyElements { field: path, at });
+            return Err(GuardError::TooManyElements { field: path, at, max: self.elements_max });
         }
         Ok(Some(count))
     }
