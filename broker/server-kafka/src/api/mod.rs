@@ -9,6 +9,7 @@ mod api_versions;
 mod audit;
 mod by_topic;
 mod data;
+mod distinct;
 mod groups;
 mod leader_hint;
 mod newer_versions;

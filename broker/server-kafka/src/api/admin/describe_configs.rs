@@ -31,9 +31,16 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
     let this_broker = request.broker.config.broker_id;
     let version = request.head.version;
 
+    let mut settings_left = SETTINGS_PER_TOPIC * image.topic_count() + FURTHER_SETTINGS_MAX;
     let results = body.resources.iter().map(|resource| {
         let protected = acl_resource(resource.resource_type, &resource.resource_name);
         let described = access.require(Operation::DescribeConfigs, protected).and_then(|()| {
+            if settings_left == 0 {
+                return Err(ControllerError::new(
+                    ResponseError::PolicyViolation,
+                    "The response is too large. Ask for fewer resources at a time.",
+                ));
+            }
             // Log levels belong to this process, and are not stored in the metadata.
             if resource.resource_type == BROKER_LOGGER {
                 return broker_logger::describe(&resource.resource_name, this_broker);
@@ -41,6 +48,7 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
             let entries = describe(&image, this_broker, resource)?;
             Ok(entries.into_iter().map(|entry| setting(entry, &body, version)).collect())
         });
+        settings_left = settings_left.saturating_sub(described.as_ref().map_or(0, Vec::len));
         result(&request.broker, resource, described)
     });
     let response = DescribeConfigsResponse::default().with_results(results.collect());
@@ -48,6 +56,10 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
 }
 
 /// A resource's part of the response: the requested settings, or all if the request names none. An error is counted.
+/// A response may have the settings of all topics, and this many more. Any name of a group has settings, and each takes memory.
+const SETTINGS_PER_TOPIC: usize = 64;
+const FURTHER_SETTINGS_MAX: usize = 100_000;
+
 fn result(
     broker: &Broker,
     resource: &DescribeConfigsResource,

@@ -1,7 +1,5 @@
 //! DeleteGroups (42): deletes groups without members, and their committed offsets (KIP-229).
 
-use std::collections::BTreeSet;
-
 use chronik_cluster_coordinators::coordinator;
 use chronik_logic_coordinators::group::{Answer, Call};
 use futures::future::join_all;
@@ -10,21 +8,27 @@ use kafka_protocol::messages::delete_groups_response::DeletableGroupResult;
 use kafka_protocol::messages::{DeleteGroupsRequest, DeleteGroupsResponse, GroupId};
 
 use crate::api::access::{Access, Operation, Resource};
+use crate::api::distinct::distinct;
 use crate::api::newer_versions::{DeletedGroups, Unchanged};
 use crate::api::{Api, ApiKey, Close, Reply, Request};
 use crate::broker::Broker;
 
 pub const API: Api = Api { key: ApiKey::DeleteGroups, min: 0, max: 3, serve: crate::api::Serve::Call(serve) };
 
+/// A deletion under way takes more memory than a request is charged for it.
+const CONCURRENT_MAX: usize = 1_000;
+
 fn serve(mut request: Request) -> Result<Reply, Close> {
     let (Unchanged(body), access) = request.open::<Unchanged<DeleteGroupsRequest>>()?;
     let broker = request.broker.clone();
-    let mut seen = BTreeSet::new();
-    let ids: Vec<_> = body.groups_names.into_iter().filter(|id| seen.insert(id.clone())).collect();
+    let ids = distinct(body.groups_names);
 
     request.later(async move {
-        let deletions: Vec<_> = ids.iter().map(|id| delete(&broker, &access, id)).collect();
-        let deleted = join_all(deletions).await;
+        let mut deleted = Vec::with_capacity(ids.len());
+        for some in ids.chunks(CONCURRENT_MAX) {
+            let deletions: Vec<_> = some.iter().map(|id| delete(&broker, &access, id)).collect();
+            deleted.extend(join_all(deletions).await);
+        }
 
         let mut results = Vec::with_capacity(ids.len());
         for (id, result) in ids.into_iter().zip(deleted) {

@@ -17,6 +17,7 @@ use kafka_protocol::messages::{
 use super::wire::WithLags;
 use super::{admit, failed};
 use crate::api::access::{Access, Operation, Resource};
+use crate::api::distinct::distinct_by;
 use crate::api::{Api, ApiKey, Close, Reply, Request, Serve, Unchanged, name_of};
 use crate::broker::Broker;
 use crate::monitoring::lag::offsets;
@@ -30,7 +31,9 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
     request.later(async move {
         let mut groups = Vec::new();
         let mut found = Vec::new();
-        for requested in body.groups {
+        for requested in
+            distinct_by(body.groups, |group| group.topics.is_none().then(|| group.group_id.clone()))
+        {
             let mut group = Group::default().with_group_id(requested.group_id.clone());
             let described =
                 describe(&broker, &access, requested, &mut found).await.map(|topics| group.topics = topics);

@@ -1,6 +1,8 @@
 //! DescribeProducers (61): returns the known producers of a partition, and the start of their transactions
 //! (KIP-664). Followers answer too, so that replicas can be compared.
 
+use std::collections::HashSet;
+
 use chronik_logic_controller::check_topic_name;
 use chronik_logic_data::log::ActiveProducer;
 use chronik_logic_data::metadata::{MetadataImage, TopicImage};
@@ -22,7 +24,10 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
     let (body, access) = request.open::<DescribeProducersRequest>()?;
     let broker = &request.broker;
     let image = broker.metadata.image();
-    let topics = body.topics.into_iter().map(|topic| {
+    let mut seen = HashSet::new();
+    let topics = body.topics.into_iter().map(|mut topic| {
+        // A partition may have thousands of producers.
+        topic.partition_indexes.retain(|partition| seen.insert((topic.name.clone(), *partition)));
         let found = find(&access, &image, &topic.name);
         let partitions = topic.partition_indexes.iter().map(|partition| {
             let answer = PartitionResponse::default().with_partition_index(*partition);
