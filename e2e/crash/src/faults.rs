@@ -24,8 +24,8 @@ use crate::{bypass, early_acks, full_disk, random_requests, unreadable};
 /// How long a condition may take to come true.
 const TIMEOUT: Duration = Duration::from_secs(20);
 const MIB: u64 = 1 << 20;
-/// The most memory that the broker may use for incomplete or random requests.
-pub(super) const RESIDENT_MAX: u64 = 200 * MIB;
+/// The most memory that the broker may use for incomplete requests.
+const RESIDENT_MAX: u64 = 200 * MIB;
 
 /// The environment of a test.
 #[derive(Clone, Debug)]
@@ -42,7 +42,7 @@ pub struct TestEnv {
 pub type Test = (&'static str, fn(&TestEnv) -> Result<String>);
 
 /// All of them.
-pub const TESTS: [Test; 22] = [
+pub const TESTS: [Test; 23] = [
     ("a disk below its reserve", |env| disk_fills_up(env, 64 * MIB, &[])),
     ("a disk without a free byte", |env| disk_fills_up(env, 0, &[])),
     ("a full disk, and records are deleted", full_disk::deleting_frees_space),
@@ -65,6 +65,7 @@ pub const TESTS: [Test; 22] = [
     ("garbage, oversized and truncated frames", garbage),
     ("a frame that stalls", stalled_frame),
     ("random requests to coordinators", random_requests::send_random_requests),
+    ("each list of each API at its limit", crate::full_lists::send_full_lists),
 ];
 
 impl TestEnv {

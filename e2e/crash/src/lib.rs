@@ -10,6 +10,7 @@ pub mod coverage;
 mod early_acks;
 pub mod faults;
 mod full_disk;
+mod full_lists;
 pub mod journal;
 pub mod kafka;
 pub mod load;

@@ -6,6 +6,7 @@ use std::time::UNIX_EPOCH;
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use chronik_faultfs::seed::Seed;
+use chronik_rig::process::peak_growth_during;
 use kafka_protocol::messages::add_partitions_to_txn_request::{
     AddPartitionsToTxnTopic, AddPartitionsToTxnTransaction,
 };
@@ -27,12 +28,14 @@ use kafka_protocol::messages::write_txn_markers_request::{WritableTxnMarker, Wri
 use kafka_protocol::messages::*;
 use kafka_protocol::protocol::{Request, StrBytes};
 
-use crate::faults::{RESIDENT_MAX, TestEnv};
+use crate::faults::TestEnv;
 use crate::kafka::Connection;
 use crate::process::Spec;
 use crate::transactors::{TOPIC, Transactors};
 
 const REQUESTS: u64 = 4000;
+/// About 15 MiB are usual.
+const GROWTH_MAX: u64 = 40 << 20;
 
 struct RandomClient {
     random: Seed,
@@ -83,15 +86,16 @@ pub fn send_random_requests(env: &TestEnv) -> Result<String> {
     transact(&mut client, 0).context("before")?;
     let random = Seed::new(env.seed).fork(502);
     let mut random_client = RandomClient { random, broker: Connection::open(&address)?, address, closed: 0 };
-    for _ in 0..REQUESTS {
-        let send = REQUEST_KINDS[random_client.random.below(REQUEST_KINDS.len() as u64) as usize];
-        send(&mut random_client).with_context(|| format!("the broker's output:\n{}", running.tail()))?;
-    }
+    let growth = peak_growth_during(running.pid(), || {
+        for _ in 0..REQUESTS {
+            let send = REQUEST_KINDS[random_client.random.below(REQUEST_KINDS.len() as u64) as usize];
+            send(&mut random_client).with_context(|| format!("the broker's output:\n{}", running.tail()))?;
+        }
+        Ok(())
+    })?;
     running.check_alive()?;
     ensure!(!running.output().contains("panicked"), "the broker panicked:\n{}", running.tail());
-    // An unoptimised program maps 70 MiB of its own file, whatever its requests are.
-    let resident = chronik_rig::process::anonymous_bytes(running.pid())?;
-    ensure!(resident < RESIDENT_MAX, "{} MiB resident without the program's code", resident >> 20);
+    ensure!(growth < GROWTH_MAX, "the resident memory has grown by {} MiB", growth >> 20);
     transact(&mut client, 1).context("after the random requests")?;
     drop(running);
     // What the random requests have left in the coordinators' logs is loaded again.
@@ -99,9 +103,9 @@ pub fn send_random_requests(env: &TestEnv) -> Result<String> {
     transact(&mut Connection::open(&spec.address())?, 2).context("after a kill")?;
     ensure!(restarted.is_alive() && !restarted.output().contains("panicked"), "{}", restarted.output());
     Ok(format!(
-        "{REQUESTS} requests, {} connections closed, {} MiB resident without the program's code",
+        "{REQUESTS} requests, {} connections closed, at most {} MiB more resident",
         random_client.closed,
-        resident >> 20
+        growth >> 20
     ))
 }
 

@@ -168,14 +168,18 @@ pub fn resident_bytes(pid: u32) -> Result<u64> {
     status_bytes(pid, "VmRSS:")
 }
 
-/// The resident memory of a process without its mapped files.
-pub fn anonymous_bytes(pid: u32) -> Result<u64> {
-    status_bytes(pid, "RssAnon:")
-}
-
 /// The most resident memory that a process has had.
 pub fn peak_resident_bytes(pid: u32) -> Result<u64> {
     status_bytes(pid, "VmHWM:")
+}
+
+/// By how much the peak of a process's memory during `work` exceeds what it had before, without the code that it has loaded.
+pub fn peak_growth_during(pid: u32, work: impl FnOnce() -> Result<()>) -> Result<u64> {
+    std::fs::write(format!("/proc/{pid}/clear_refs"), "5")
+        .context("cannot reset the peak of the resident memory")?;
+    let before = status_bytes(pid, "RssAnon:")?;
+    work()?;
+    Ok(peak_resident_bytes(pid)?.saturating_sub(status_bytes(pid, "RssFile:")? + before))
 }
 
 fn status_bytes(pid: u32, field: &str) -> Result<u64> {

@@ -206,7 +206,7 @@ fn sim(shell: &Shell<'_>) -> Result<()> {
 
 fn crash(shell: &Shell<'_>) -> Result<()> {
     let mut crash = Command::new(binary(shell, "chronik-crash")?);
-    crash.arg("--broker-bin").arg(binary(shell, "chronik")?);
+    crash.env(level::VARIABLE, shell.level.name()).arg("--broker-bin").arg(binary(shell, "chronik")?);
     shell.run(crash.arg("--work-dir").arg(target(shell)?.join("crash")).arg("ci"))
 }
 
