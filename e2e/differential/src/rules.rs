@@ -303,6 +303,12 @@ pub const RULES: &[Rule] = &[
         ["-1", "47"],
         "an epoch that no producer has: Kafka's server fails with an exception",
     ),
+    allowed(
+        "EndTxn",
+        "ErrorCode",
+        ["48", "90"],
+        "a commit after an abort: Kafka Streams ends on Kafka's error (KAFKA-20785)",
+    ),
     allowed("WriteTxnMarkers", "Markers.Topics*.ErrorCode", ["0", "42"], "a marker without a transaction"),
     allowed("DescribeConfigs", "Results[4,1].Configs[super.users]", [ABSENT, "*"], OF_THE_AUTHORIZER),
     allowed("DescribeConfigs", "Results[4,1].Configs[allow.everyone.*]", [ABSENT, "*"], OF_THE_AUTHORIZER),

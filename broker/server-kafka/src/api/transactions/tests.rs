@@ -255,7 +255,8 @@ async fn lifecycle(fixture: &Fixture, name: &str, version: i16, commit: bool) {
     wait_for_state(fixture, name, if commit { "CompleteCommit" } else { "CompleteAbort" }).await;
     let again = end(fixture, version, name, producer, commit).await;
     assert_eq!(again, (0, raised), "a retry after a lost response");
-    assert_eq!(end(fixture, version, name, producer, !commit).await.0, INVALID_TXN_STATE);
+    let refusal = if version >= 5 && !commit { FENCED } else { INVALID_TXN_STATE };
+    assert_eq!(end(fixture, version, name, producer, !commit).await.0, refusal);
 
     let epoch = if version < 5 { 0 } else { 1 };
     for partition in 0..2 {
@@ -328,7 +329,7 @@ async fn transactions_are_aborted_after_their_timeout() {
     let producer = (response.producer_id.0, response.producer_epoch);
     add(&fixture, 3, "tx", producer, &[("t", &[3])]).await;
     wait_for_state(&fixture, "tx", "CompleteAbort").await;
-    assert_eq!(end(&fixture, 5, "tx", producer, true).await.0, INVALID_TXN_STATE);
+    assert_eq!(end(&fixture, 5, "tx", producer, true).await.0, FENCED);
     assert_eq!(end(&fixture, 5, "tx", producer, false).await.0, 0);
     let [marker] = markers(&fixture.log("t", 3)).await[..] else { panic!("one marker") };
     assert!(!marker.commit);
