@@ -160,7 +160,7 @@ spec:
             severity: warning
           annotations:
             summary: "{{ "{{ $labels.namespace }}" }}/{{ "{{ $labels.pod }}" }} will refuse new transactional ids within a day."
-            description: Raise chronik.transaction.memory.bytes, or lower transactional.id.expiration.ms. A sink that takes a new id for each checkpoint, as Flink does, keeps parallelism * expiration / checkpoint interval ids of about 700 bytes.
+            description: Raise chronik.transaction.memory.bytes, or lower transactional.id.expiration.ms. A sink that takes a new id for each checkpoint, as Flink does, keeps parallelism * expiration / checkpoint interval ids of about 500 bytes.
         - alert: ChronikDiskAlmostFull
           expr: chronik_disk_free_bytes{dir="data"} / chronik_disk_size_bytes * 100 < {{ $diskFreePercent }}
           for: 5m

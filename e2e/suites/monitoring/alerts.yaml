@@ -196,7 +196,7 @@ tests:
           - exp_labels: { severity: warning, namespace: shop, broker_cluster: main, pod: main-1 }
             exp_annotations:
               summary: shop/main-1 will refuse new transactional ids within a day.
-              description: Raise chronik.transaction.memory.bytes, or lower transactional.id.expiration.ms. A sink that takes a new id for each checkpoint, as Flink does, keeps parallelism * expiration / checkpoint interval ids of about 700 bytes.
+              description: Raise chronik.transaction.memory.bytes, or lower transactional.id.expiration.ms. A sink that takes a new id for each checkpoint, as Flink does, keeps parallelism * expiration / checkpoint interval ids of about 500 bytes.
 
   - name: a link whose source goes away
     interval: 1m

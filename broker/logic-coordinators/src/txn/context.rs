@@ -64,7 +64,7 @@ impl Context<'_> {
         self.step.refusals.push(format!(
             "the new transactional id {} is refused with POLICY_VIOLATION: the ids of this broker have used up \
              chronik.transaction.memory.bytes; raise it, or lower transactional.id.expiration.ms; a sink that takes a new id for each \
-             checkpoint, as Flink's does, keeps parallelism * expiration / checkpoint interval ids of about 700 bytes",
+             checkpoint, as Flink's does, keeps parallelism * expiration / checkpoint interval ids of about 500 bytes",
             for_log(id)
         ));
         ResponseError::PolicyViolation

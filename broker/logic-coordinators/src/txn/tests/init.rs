@@ -113,8 +113,8 @@ fn without_memory_only_new_transactional_ids_are_refused() {
     fixture.restart();
     assert_eq!(fixture.shard.memory_bytes(), one_id);
     assert!(
-        (550..750).contains(&one_id),
-        "the manual, an alert and the refusal name about 700 bytes, not {one_id}"
+        (400..550).contains(&one_id),
+        "the manual, an alert and the refusal name about 500 bytes, not {one_id}"
     );
     fixture.advance(8 * 24 * 3_600_000);
     assert_eq!(fixture.shard.memory_bytes(), 0);
