@@ -25,6 +25,10 @@ use crate::build_info::{IS_UNOPTIMISED, UNOPTIMISED_KEY};
 pub const API: Api =
     Api { key: ApiKey::DescribeConfigs, min: 1, max: 4, serve: crate::api::Serve::Call(serve) };
 
+/// A response may have the settings of all topics, and this many more. Any name of a group has settings, and each takes memory.
+const SETTINGS_PER_TOPIC: usize = 64;
+const FURTHER_SETTINGS_MAX: usize = 100_000;
+
 fn serve(mut request: Request) -> Result<Reply, Close> {
     let (body, access) = request.open::<DescribeConfigsRequest>()?;
     let image = request.broker.metadata.image();
@@ -56,10 +60,6 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
 }
 
 /// A resource's part of the response: the requested settings, or all if the request names none. An error is counted.
-/// A response may have the settings of all topics, and this many more. Any name of a group has settings, and each takes memory.
-const SETTINGS_PER_TOPIC: usize = 64;
-const FURTHER_SETTINGS_MAX: usize = 100_000;
-
 fn result(
     broker: &Broker,
     resource: &DescribeConfigsResource,
