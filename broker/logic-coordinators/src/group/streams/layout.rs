@@ -181,11 +181,16 @@ fn repartition_counts(topology: &Topology, existing: &dyn Fn(&str) -> Option<i32
     counts
 }
 
-/// A repartition topic works with any number of partitions, unless the application states one, or joins it.
+/// A repartition topic works with any number of partitions, unless the application states one, or joins it. If it is missing, and
+/// the only input of state that exists, that state shows the number that it had.
 fn keep_existing(topology: &Topology, existing: &dyn Fn(&str) -> Option<i32>, counts: &mut Counts) {
-    let read = topology.subtopologies().iter().flat_map(|subtopology| &subtopology.repartition_source_topics);
-    let adaptable = read.filter(|topic| topic.partitions == 0);
-    counts.extend(adaptable.filter_map(|topic| Some((topic.name.clone(), existing(&topic.name)?))));
+    for reader in topology.subtopologies() {
+        let changelog = reader.state_changelog_topics.iter().find_map(|topic| existing(&topic.name));
+        let former = changelog.filter(|_| reader.inputs().count() == 1);
+        for topic in reader.repartition_source_topics.iter().filter(|topic| topic.partitions == 0) {
+            counts.extend(existing(&topic.name).or(former).map(|count| (topic.name.clone(), count)));
+        }
+    }
 }
 
 /// Topics that are joined must have the same number of partitions. Repartition topics without a stated number adapt.

@@ -97,6 +97,7 @@ fn existing_repartition_topics_must_fit_only_joins_statements_and_changelogs() {
     assert!(is_refused(&topics, vec![first, join]));
 
     assert_eq!(to_create(&topics[..3], word_count()), ["log=2"]);
+    assert_eq!(to_create(&[("in", 6), ("log", 2)], word_count()), ["re=2"]);
     let both_repartitioned = vec![
         subtopology(0, &["in"], &[], &["re", "other"]),
         joined(subtopology(1, &[], &["re", "other"], &[]), &[], &[0, 1]),
