@@ -29,6 +29,12 @@ fn solve(problem: &mut Problem) -> [usize; 2] {
         || shares.iter().map(|share| share.active.iter().filter(|task| problem.is_stateful(**task)).count());
     assert!(stateful().max().unwrap() - stateful().min().unwrap() <= 1);
 
+    for threads in problem.processes() {
+        let count: usize = threads.iter().map(|thread| stateful().nth(*thread).unwrap()).sum();
+        let due = (stateful().sum::<usize>() * threads.len()) as f64 / shares.len() as f64;
+        assert!((count as f64 - due).abs() < 1.0, "{count} stateful tasks instead of {due}");
+    }
+
     let processes = problem.processes().iter().filter(|threads| !threads.is_empty()).count();
     for task in problem.tasks() {
         let mut holders = Vec::new();
@@ -69,15 +75,15 @@ proptest! {
         solve(&mut problem);
         prop_assert_eq!(solve(&mut problem), [0; 2], "nothing has changed");
 
-        // A member that gets one more stateful task than the others may have to give up one without state.
+        // Rounding the shares of processes and members anew may move one task for each.
         let left = problem.candidates.remove(0);
         let [stateful, stateless] = solve(&mut problem);
-        prop_assert!(stateful == 0 && stateless < problem.candidates.len(), "the others keep theirs");
+        prop_assert!(stateful < threads.len() && stateless < problem.candidates.len(), "the others keep theirs");
 
         problem.candidates.push(Candidate { previous: Share::default(), ..left });
         let ([stateful, stateless], members) = (solve(&mut problem), problem.candidates.len());
-        prop_assert_eq!(stateful, problem.tasks().filter(|task| problem.is_stateful(*task)).count() / members);
-        prop_assert!(stateful + stateless < problem.tasks().count() / members + members);
+        prop_assert!(stateful < problem.tasks().filter(|task| problem.is_stateful(*task)).count() / members + threads.len());
+        prop_assert!(stateless < problem.tasks().count() / members + members);
     }
 }
 
@@ -131,4 +137,12 @@ fn a_restart_does_not_gather_the_stateful_tasks_on_one_member() {
     let local_state = on_disk.map(|task| (task, 100)).collect();
     problem.candidates.push(Candidate { process: 0, local_state, ..Candidate::default() });
     assert_eq!(solve(&mut problem), [4, 4]);
+}
+
+#[test]
+fn a_new_process_gets_stateful_tasks_although_no_member_has_two() {
+    let mut problem = problem(&[12, 12], &[4, 4, 4], 1);
+    solve(&mut problem);
+    problem.candidates.extend(vec![Candidate { process: 3, ..Candidate::default() }; 4]);
+    assert_eq!(solve(&mut problem)[0], 3);
 }
