@@ -31,8 +31,6 @@ const INTERVAL: Duration = Duration::from_secs(2);
 const INTERVAL_MAX: Duration = Duration::from_secs(30);
 /// Within those bounds, the pause is this many times as long as the round before it.
 const PAUSE_PER_ROUND_TIME: u32 = 10;
-/// The shortest pause during a promotion, for which clients wait. The longest is [`INTERVAL`].
-const PROMOTION_INTERVAL: Duration = Duration::from_millis(100);
 /// A problem is logged when it has lasted this long, and again at this interval.
 const LOG_AFTER: Duration = Duration::from_secs(10);
 const LOG_EVERY: Duration = Duration::from_secs(300);
@@ -106,12 +104,16 @@ pub(super) async fn run(service: Arc<LinkService>, name: String) {
         rounds.log_lasting_problem(&report, began);
         lock(&service.reports).insert(name.clone(), report);
 
-        let pause = if is_promoting {
-            promotion_pause(
-                began.elapsed(),
-                rounds.promotion.quiet_at.map(|at| at.duration_since(Instant::now())),
-            )
-        } else if has_failed {
+        if is_promoting {
+            let pause = rounds.promotion.pause(began.elapsed());
+            if let Err(e) = pause.wait(&mut rounds.source, &mut changed).await {
+                // The next round reports the problem if it lasts.
+                rounds.source.failed(&e);
+            }
+            continue;
+        }
+
+        let pause = if has_failed {
             INTERVAL
         } else {
             (began.elapsed() * PAUSE_PER_ROUND_TIME).clamp(INTERVAL, INTERVAL_MAX)
@@ -119,12 +121,6 @@ pub(super) async fn run(service: Arc<LinkService>, name: String) {
         // An error means that the pause is over.
         let _ = timeout(pause, changed.changed()).await;
     }
-}
-
-/// A promotion may wait for hours until the applications stop, and each round reads all of the source. So it hurries only for the
-/// round that can complete it, which is due in `quiet_in`.
-fn promotion_pause(round_time: Duration, quiet_in: Option<Duration>) -> Duration {
-    (round_time * PAUSE_PER_ROUND_TIME).min(quiet_in.unwrap_or(INTERVAL)).clamp(PROMOTION_INTERVAL, INTERVAL)
 }
 
 impl Rounds {
@@ -328,20 +324,5 @@ impl Rounds {
                 return None;
             }
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_waiting_promotion_spares_a_large_source_and_is_on_time_once_that_is_quiet() {
-        let ms = Duration::from_millis;
-        let pause_ms = |round_ms, quiet_in_ms: Option<u64>| {
-            promotion_pause(ms(round_ms), quiet_in_ms.map(ms)).as_millis()
-        };
-        assert_eq!([5, 150, 3_000].map(|round_ms| pause_ms(round_ms, None)), [100, 1_500, 2_000]);
-        assert_eq!([0, 700, 6_000].map(|quiet_in_ms| pause_ms(150, Some(quiet_in_ms))), [100, 700, 1_500]);
     }
 }

@@ -20,6 +20,7 @@ mod markers;
 mod memory;
 mod offsets;
 mod partition;
+mod pause;
 mod preview;
 mod promotion;
 mod rebuilt;

@@ -18,6 +18,7 @@ use chronik_logic_data::metadata::{MetadataImage, TopicImage};
 use tokio::time::Instant;
 
 use super::LinkService;
+use super::pause::{PAUSE_MAX, Pause};
 use super::source::{Leader, Offsets, Position, SourceClient, SourceOffsets, TopicError, Topology};
 use super::status::Progress;
 
@@ -66,7 +67,9 @@ pub(super) struct Promotion {
     /// Describes the last change that was seen on the source.
     activity: Vec<String>,
     /// When the quiet period ends, if the last round has found nothing else to wait for.
-    pub quiet_at: Option<Instant>,
+    quiet_at: Option<Instant>,
+    /// The topics to which the source's producers have written before the last round.
+    written: Vec<String>,
 }
 
 impl Round<'_> {
@@ -138,14 +141,17 @@ impl Snapshot {
         }
     }
 
+    fn written_since(&self, before: &Snapshot) -> BTreeSet<&str> {
+        let grown =
+            self.ends.iter().filter(|(key, end)| before.ends.get(*key).is_some_and(|old| old != *end));
+        grown.map(|((topic, _), _)| topic.as_str()).collect()
+    }
+
     /// Describes who has changed the source since `before`.
     fn activity_since(&self, before: &Snapshot) -> Vec<String> {
         let mut activity = Vec::new();
 
-        let grown =
-            self.ends.iter().filter(|(key, end)| before.ends.get(*key).is_some_and(|old| old != *end));
-        let topics: BTreeSet<&str> = grown.map(|((topic, _), _)| topic.as_str()).collect();
-        let topics = some_of(topics);
+        let topics = some_of(self.written_since(before));
         if !topics.is_empty() {
             activity.push(format!("Producers still write to {topics} on the source. Stop them."));
         }
@@ -300,6 +306,17 @@ impl Promotion {
         Ok(waiting)
     }
 
+    /// The pause after a round. A promotion may wait for hours until the applications stop, and each round reads all of the source.
+    pub fn pause(&mut self, round_time: Duration) -> Pause {
+        let written = std::mem::take(&mut self.written);
+        let longest = match self.quiet_at {
+            Some(at) => at.duration_since(Instant::now()).min(PAUSE_MAX),
+            None if written.is_empty() => QUIET_PERIOD,
+            None => PAUSE_MAX,
+        };
+        Pause::after_round(round_time, longest, written)
+    }
+
     /// Remembers the snapshot `now`, and returns for how long the source had been unchanged when its reading `began`.
     /// `None` if the snapshot is new, so that the wait begins with it.
     fn note_snapshot(&mut self, now: Snapshot, began: Instant) -> Option<Duration> {
@@ -307,7 +324,10 @@ impl Promotion {
             Some((before, since)) if *before == now => {
                 return Some(began.saturating_duration_since(*since));
             }
-            Some((before, _)) => self.activity = now.activity_since(before),
+            Some((before, _)) => {
+                self.activity = now.activity_since(before);
+                self.written = now.written_since(before).into_iter().map(str::to_owned).collect();
+            }
             None => {}
         }
         self.seen = Some((now, Instant::now()));
