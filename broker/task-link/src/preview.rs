@@ -14,7 +14,7 @@ use chronik_logic_data::security::acl::Policy;
 use super::LinkService;
 use super::schemas::{self, VoidSchemas};
 use super::share_groups::{level_note, unread_settings, with_copied_settings};
-use super::source::{Groups, Offsets, Position, SourceClient, Topology};
+use super::source::{Groups, Offsets, Position, SourceClient, SourceOffsets, Topology};
 
 /// Why a source is read.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -139,14 +139,18 @@ fn has_old_format(topic: &SourceTopic) -> bool {
 }
 
 /// `free_bytes` is what the budgets for groups have left on all brokers.
-fn budget_note(groups: usize, free_bytes: usize) -> Option<String> {
-    /// A group with a dozen offsets.
-    const GROUP_BYTES: usize = 6 << 10;
-    (groups * GROUP_BYTES > free_bytes).then(|| {
+fn budget_note(offsets: &SourceOffsets, free_bytes: usize) -> Option<String> {
+    const GROUP_BYTES: usize = 2_700;
+    const OFFSET_BYTES: usize = 300;
+    let bytes: usize =
+        offsets.committed.values().map(|of_group| GROUP_BYTES + of_group.len() * OFFSET_BYTES).sum();
+
+    (bytes > free_bytes).then(|| {
         format!(
-            "The {groups} groups may not fit into chronik.group.memory.bytes here, which has room for about {} more. A promotion \
-             would wait for that. Raise it, or select fewer groups.",
-            free_bytes / GROUP_BYTES
+            "The groups need about {} KiB, but chronik.group.memory.bytes leaves {} KiB on all brokers here. A promotion would wait \
+             for that. Raise it, or select fewer groups.",
+            bytes >> 10,
+            free_bytes >> 10
         )
     })
 }
@@ -192,9 +196,13 @@ impl LinkService {
         findings.notes.extend(
             group_note.into_iter().chain(groups.protocol_notes(self.metadata.image().feature_level())),
         );
-        let memory = self.groups.memory();
-        let free_bytes = memory.limit().saturating_sub(memory.used()) * self.metadata.image().brokers().len();
-        findings.notes.extend(budget_note(groups.types.len(), free_bytes));
+        // The groups of an existing link count as used already.
+        if self.metadata.image().link(name).is_none() {
+            let memory = self.groups.memory();
+            let free_bytes =
+                memory.limit().saturating_sub(memory.used()) * self.metadata.image().brokers().len();
+            findings.notes.extend(budget_note(&client.group_offsets(&groups, false).await?, free_bytes));
+        }
         if source.topics.contains_key(schemas::TOPIC) {
             let mut void_schemas = VoidSchemas::default();
             void_schemas.catch_up(&mut client, &topology).await?;
@@ -287,5 +295,24 @@ impl LinkService {
         let missing = missing.join(", ");
         (!missing.is_empty())
             .then(|| format!("Passwords cannot be copied. Run `chronik users set` for {missing}."))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use chronik_cluster_peer::message::link::GroupOffset;
+
+    use super::*;
+
+    #[test]
+    fn the_budget_is_named_if_the_groups_and_their_offsets_exceed_it() {
+        let is_named = |groups: usize, offsets| {
+            let offset =
+                GroupOffset { topic: "t".to_owned(), partition: 0, offset: 0, metadata: String::new() };
+            let committed =
+                (0..groups).map(|group| (group.to_string(), vec![offset.clone(); offsets])).collect();
+            budget_note(&SourceOffsets { committed, ..SourceOffsets::default() }, 1 << 20).is_some()
+        };
+        assert_eq!([is_named(100, 100), is_named(300, 1)], [true, false]);
     }
 }
