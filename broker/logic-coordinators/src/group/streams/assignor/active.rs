@@ -4,7 +4,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap};
 
-use super::{Candidate, Problem, Task, WithState};
+use super::{Problem, Task, WithState};
 
 struct Shares<'a> {
     problem: &'a Problem,
