@@ -40,6 +40,9 @@ const FIRST_BUFFER_BYTES: usize = 2 << 20;
 const GROWTH_FACTOR: usize = 4;
 /// What a request takes beside its decoded form: its task, and its places in queues.
 const REQUEST_OVERHEAD_BYTES: usize = 2 << 10;
+/// Their handlers respond at once, with as much as is stored. From this size on, such a response is charged until it is sent.
+const DESCRIBING_APIS: [ApiKey; 2] = [ApiKey::DescribeConfigs, ApiKey::DescribeProducers];
+const CHARGED_RESPONSE_BYTES_MIN: usize = 1 << 20;
 
 type ReadHalf<'a> = &'a mut (dyn AsyncRead + Send + Sync + Unpin);
 
@@ -370,13 +373,21 @@ impl Reader<'_> {
         // Slots limit how many handlers of all connections run at once. A handler counts only until it first waits.
         let mut slot = Some(self.budget.slot().await);
 
+        // A description can be a thousand times as large as its request, and has no budget of its own, as records have.
+        let (permit, kept) = if DESCRIBING_APIS.iter().any(|api| *api as i16 == head.api_key) {
+            let charge = Arc::new(charge);
+            (RequestPermit::new(charge.clone()), Some(charge))
+        } else {
+            (RequestPermit::new(charge), None)
+        };
+
         frame.advance(header_bytes);
         let request = Request {
             broker: self.broker.clone(),
             conn: self.conn.clone(),
             head,
             body: frame,
-            permit: RequestPermit::new(charge),
+            permit,
             received,
         };
         let mut handler = pin!(async {
@@ -393,7 +404,19 @@ impl Reader<'_> {
         })
         .await;
         let reply = reply.map_err(|Close(why)| self.protocol_error(&why))?;
-        self.send(reply).await
+        match (reply, kept.and_then(Arc::into_inner)) {
+            (Reply::Now(frame), Some(mut charge)) if frame.len() >= CHARGED_RESPONSE_BYTES_MIN => {
+                charge.force(frame.len() as u64);
+                self.responses
+                    .push(Pending::Charged(frame, charge))
+                    .await
+                    .map_err(|WriterGone| Shutdown::Abort)
+            }
+            (reply, charge) => {
+                drop(charge);
+                self.send(reply).await
+            }
+        }
     }
 
     async fn send(&self, reply: Reply) -> Result<(), Shutdown> {

@@ -199,3 +199,27 @@ async fn slow_readers_leave_memory_for_a_fast_one() {
     assert!(fast.stream.read_i32().await.unwrap() as usize > LARGE_BYTES);
     assert!(fixture.broker.fetch_memory.used() <= (4 << 20) + LARGE_BYTES);
 }
+
+#[tokio::test]
+async fn a_large_description_is_charged_until_it_is_sent() {
+    use kafka_protocol::messages::DescribeConfigsRequest;
+    use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
+
+    let fixture = Fixture::new().await;
+    fixture.create_topic("t", 1).await;
+    let budget = Arc::new(Budget::new(2, 8 << 20, &fixture.broker.metrics.network));
+    let mut client = Client::sharing(&fixture, &budget).await;
+    let topic = DescribeConfigsResource::default().with_resource_type(2).with_resource_name("t".into());
+    let request =
+        DescribeConfigsRequest::default().with_resources(vec![topic; 2_000]).with_include_documentation(true);
+    client.send(4, &request).await;
+
+    let until_used = async |is_reached: fn(u64) -> bool| {
+        while !is_reached(budget.used_bytes()) {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(60), until_used(|bytes| bytes > 8 << 20)).await.unwrap();
+    client.answered().await.unwrap();
+    tokio::time::timeout(Duration::from_secs(60), until_used(|bytes| bytes == 0)).await.unwrap();
+}
