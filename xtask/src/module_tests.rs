@@ -141,7 +141,7 @@ fn an_upward_import_is_found() {
     let storage = sources_of(&crate::root().unwrap().join("broker/store-disk"));
     for import in ["use crate::partition::Partition;", "fn f(_: &super::super::logs::LogManager) {}"] {
         let mut planted = storage.clone();
-        planted.get_mut(&["wal", "pacer"].map(String::from)[..]).unwrap().insert_str(0, import);
+        planted.get_mut(&["wal", "writer"].map(String::from)[..]).unwrap().insert_str(0, import);
         assert!(circles(&planted).contains(&"partition and wal".to_owned()), "{import}");
     }
 }

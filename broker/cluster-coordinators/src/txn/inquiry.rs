@@ -10,7 +10,7 @@ use chronik_cluster_peer::{PeerRequest, PeerResponse};
 use chronik_logic_coordinators::txn::{Answer, Call};
 use chronik_logic_data::internal_topics::TRANSACTIONS_TOPIC;
 use chronik_logic_data::log::{NotAborted, Transactor};
-use chronik_store_disk::upkeep::rebuild::Coordinators;
+use chronik_store_disk::partition::replica::Coordinators;
 use kafka_protocol::messages::TopicName;
 use kafka_protocol::protocol::StrBytes;
 

@@ -9,8 +9,8 @@ use chronik_logic_data::reports::Losses;
 
 use super::LogManager;
 use crate::partition::Partition;
-use crate::partition::replica::inquire_pending;
-use crate::upkeep::rebuild::{Coordinators, Rebuilder};
+use crate::partition::replica::{Coordinators, inquire_pending};
+use crate::upkeep::rebuild::Rebuilder;
 
 impl LogManager {
     /// The partitions whose replica here must not be in sync, because committed records may be missing in it. Partitions

@@ -5,11 +5,25 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use chronik_base_protocol::record_batch::EndMarker;
+use chronik_base_threads::BoxFuture;
 use chronik_logic_data::log::{Hidden, NotAborted, Transactor};
 
 use super::Assignment;
 use crate::partition::{Partition, State};
-use crate::upkeep::rebuild::Coordinators;
+
+/// The transaction coordinators of the cluster.
+pub trait Coordinators: Send + Sync {
+    /// Those of the producers of which a coordinator knows that they have aborted nothing, in a partition of `topic`.
+    ///
+    /// # Errors
+    /// If a coordinator that might know one of them does not answer.
+    fn not_aborted(
+        self: Arc<Self>,
+        topic: Arc<str>,
+        partition: i32,
+        producers: Vec<Transactor>,
+    ) -> BoxFuture<'static, Result<BTreeMap<Transactor, NotAborted>, String>>;
+}
 
 /// What the coordinators have answered in the current leader epoch. `None` for a transaction that may have been aborted.
 pub(super) type Answers = BTreeMap<Transactor, Option<NotAborted>>;

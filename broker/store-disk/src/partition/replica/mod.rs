@@ -31,7 +31,7 @@ pub use self::comparison::Comparison;
 use self::fetchers::FetcherQueues;
 pub use self::follower::{AppendRefused, Appended, FetchedBy, Following};
 use self::inquiry::Answers;
-pub use self::inquiry::inquire_pending;
+pub use self::inquiry::{Coordinators, inquire_pending};
 pub use self::leader::Leading;
 pub use self::linked::{CopiedLog, Linked};
 pub(crate) use self::moved_away::Removal;

@@ -11,42 +11,25 @@ mod offsets;
 mod tests;
 mod write;
 
-use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use chronik_base_protocol::ids::BrokerId;
-use chronik_base_threads::BoxFuture;
 use chronik_logic_data::feature_level::LOSSES_LEVEL;
 use chronik_logic_data::fence_report::{FenceState, Missing};
-use chronik_logic_data::log::{NotAborted, Transactor};
 use tokio::time::sleep;
 
 use self::found::Found;
 use super::repair::{check_running, repair_fenced};
 use crate::partition::Partition;
-use crate::partition::replica::DamagedLog;
+use crate::partition::replica::{Coordinators, DamagedLog};
 
 /// The pause between two rounds of attempts grows from the first to the second.
 const PAUSES: [Duration; 2] = [Duration::from_millis(50), Duration::from_secs(1)];
 /// With many fenced partitions, the pause is this multiple of a round's time, up to [`BUSY_PAUSE_MAX`].
 const PAUSE_FACTOR: u32 = 4;
 const BUSY_PAUSE_MAX: Duration = Duration::from_secs(30);
-
-/// The transaction coordinators of the cluster.
-pub trait Coordinators: Send + Sync {
-    /// Those of the producers of which a coordinator knows that they have aborted nothing, in a partition of `topic`.
-    ///
-    /// # Errors
-    /// If a coordinator that might know one of them does not answer.
-    fn not_aborted(
-        self: Arc<Self>,
-        topic: Arc<str>,
-        partition: i32,
-        producers: Vec<Transactor>,
-    ) -> BoxFuture<'static, Result<BTreeMap<Transactor, NotAborted>, String>>;
-}
 
 /// Works on the partitions in which the start has found damage.
 pub struct Rebuilder {

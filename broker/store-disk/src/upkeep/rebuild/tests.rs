@@ -1,3 +1,4 @@
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::PathBuf;
 use std::sync::Mutex;
@@ -5,8 +6,9 @@ use std::sync::Mutex;
 use bytes::Bytes;
 use chronik_base_protocol::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, TopicIdPartition};
 use chronik_base_protocol::record_batch::{BatchBuilder, EndMarker};
+use chronik_base_threads::BoxFuture;
 use chronik_logic_data::blob::Blob;
-use chronik_logic_data::log::FirstBatch;
+use chronik_logic_data::log::{FirstBatch, NotAborted, Transactor};
 use chronik_logic_data::replication::{RepairAnswer, RepairRequest, SourceLog};
 
 use super::*;
