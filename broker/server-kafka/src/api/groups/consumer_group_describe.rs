@@ -9,7 +9,7 @@ use kafka_protocol::messages::consumer_group_describe_response::DescribedGroup;
 use kafka_protocol::messages::{ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse, GroupId};
 
 use crate::api::access::{Access, Operation, Resource};
-use crate::api::distinct::distinct;
+use crate::api::repeats::limit_repeats;
 use crate::api::{Api, ApiKey, Close, NOT_REQUESTED, Reply, Request, text};
 
 pub const API: Api =
@@ -34,7 +34,7 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
 
     // All calls are made before the first answer is waited for.
     let mut calls = Vec::with_capacity(body.group_ids.len());
-    for id in distinct(body.group_ids) {
+    for id in limit_repeats(body.group_ids) {
         let pending = match access.check(Operation::Describe, Resource::Group(&id)) {
             Ok(()) => broker.groups.call(&id, Call::ConsumerGroupDescribe(id.clone(), version)),
             Err(e) => coordinator::refused(e),

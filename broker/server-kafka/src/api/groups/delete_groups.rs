@@ -1,5 +1,7 @@
 //! DeleteGroups (42): deletes groups without members, and their committed offsets (KIP-229).
 
+use std::collections::BTreeSet;
+
 use chronik_cluster_coordinators::coordinator;
 use chronik_logic_coordinators::group::{Answer, Call};
 use futures::future::join_all;
@@ -8,7 +10,6 @@ use kafka_protocol::messages::delete_groups_response::DeletableGroupResult;
 use kafka_protocol::messages::{DeleteGroupsRequest, DeleteGroupsResponse, GroupId};
 
 use crate::api::access::{Access, Operation, Resource};
-use crate::api::distinct::distinct;
 use crate::api::newer_versions::{DeletedGroups, Unchanged};
 use crate::api::{Api, ApiKey, Close, Reply, Request};
 use crate::broker::Broker;
@@ -21,7 +22,8 @@ const CONCURRENT_MAX: usize = 1_000;
 fn serve(mut request: Request) -> Result<Reply, Close> {
     let (Unchanged(body), access) = request.open::<Unchanged<DeleteGroupsRequest>>()?;
     let broker = request.broker.clone();
-    let ids = distinct(body.groups_names);
+    let mut seen = BTreeSet::new();
+    let ids: Vec<_> = body.groups_names.into_iter().filter(|id| seen.insert(id.clone())).collect();
 
     request.later(async move {
         let mut deleted = Vec::with_capacity(ids.len());

@@ -7,7 +7,7 @@ use kafka_protocol::messages::describe_groups_response::DescribedGroup;
 use kafka_protocol::messages::{DescribeGroupsRequest, DescribeGroupsResponse};
 
 use crate::api::access::{Operation, Resource};
-use crate::api::distinct::distinct;
+use crate::api::repeats::limit_repeats;
 use crate::api::{Api, ApiKey, Close, NOT_REQUESTED, Reply, Request};
 
 pub const API: Api =
@@ -20,7 +20,7 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
 
     // All calls are made before the first answer is waited for.
     let mut calls = Vec::with_capacity(body.groups.len());
-    for id in distinct(body.groups) {
+    for id in limit_repeats(body.groups) {
         let call = |call| match access.check(Operation::Describe, Resource::Group(&id)) {
             Ok(()) => request.broker.groups.call(&id, call),
             Err(e) => coordinator::refused(e),

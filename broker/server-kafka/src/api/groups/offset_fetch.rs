@@ -13,8 +13,8 @@ use kafka_protocol::messages::{OffsetFetchRequest, OffsetFetchResponse};
 use tokio::sync::oneshot;
 
 use crate::api::access::{Access, Operation, Resource};
-use crate::api::distinct::distinct_by;
 use crate::api::newer_versions::{TOPIC_IDS, WithTopicIds};
+use crate::api::repeats::limit_repeats_by;
 use crate::api::{Api, ApiKey, Close, Reply, Request, name_of, text};
 use crate::broker::Broker;
 
@@ -30,7 +30,7 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
     let version = request.head.version;
     let stable = body.require_stable;
     let groups = if version < BATCHED_FROM { vec![only_group(body)] } else { body.groups };
-    let groups = distinct_by(groups, |group| group.topics.is_none().then(|| group.group_id.clone()));
+    let groups = limit_repeats_by(groups, |group| group.topics.is_none().then(|| group.group_id.clone()));
     let image = request.broker.metadata.image();
 
     // All calls are made before the first answer is waited for.

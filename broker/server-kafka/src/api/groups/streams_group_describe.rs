@@ -10,7 +10,7 @@ use kafka_protocol::protocol::StrBytes;
 
 use super::streams_group_heartbeat::check_enabled;
 use crate::api::access::{Access, Operation, Resource};
-use crate::api::distinct::distinct;
+use crate::api::repeats::limit_repeats;
 use crate::api::{Api, ApiKey, Close, NOT_REQUESTED, Reply, Request, Serve, text};
 use crate::broker::Broker;
 
@@ -24,7 +24,7 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
     let broker = request.broker.clone();
     request.later(async move {
         let mut groups = Vec::with_capacity(body.group_ids.len());
-        for id in &distinct(body.group_ids) {
+        for id in &limit_repeats(body.group_ids) {
             let mut group = describe(&broker, &access, id).await.unwrap_or_else(|e| DescribedGroup {
                 group_id: id.clone(),
                 error_code: e.code.code(),

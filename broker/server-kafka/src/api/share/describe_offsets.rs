@@ -17,7 +17,7 @@ use kafka_protocol::messages::{
 use super::wire::WithLags;
 use super::{admit, failed};
 use crate::api::access::{Access, Operation, Resource};
-use crate::api::distinct::distinct_by;
+use crate::api::repeats::limit_repeats_by;
 use crate::api::{Api, ApiKey, Close, Reply, Request, Serve, Unchanged, name_of};
 use crate::broker::Broker;
 use crate::monitoring::lag::offsets;
@@ -32,7 +32,7 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
         let mut groups = Vec::new();
         let mut found = Vec::new();
         for requested in
-            distinct_by(body.groups, |group| group.topics.is_none().then(|| group.group_id.clone()))
+            limit_repeats_by(body.groups, |group| group.topics.is_none().then(|| group.group_id.clone()))
         {
             let mut group = Group::default().with_group_id(requested.group_id.clone());
             let described =

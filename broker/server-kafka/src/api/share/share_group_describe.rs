@@ -8,7 +8,7 @@ use kafka_protocol::messages::{GroupId, ShareGroupDescribeRequest, ShareGroupDes
 
 use super::{admit, failed};
 use crate::api::access::{Access, Operation, Resource};
-use crate::api::distinct::distinct;
+use crate::api::repeats::limit_repeats;
 use crate::api::{Api, ApiKey, Close, Reply, Request, Serve};
 use crate::broker::Broker;
 
@@ -19,7 +19,7 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
     let broker = request.broker.clone();
     request.later(async move {
         let mut groups = Vec::with_capacity(body.group_ids.len());
-        for id in distinct(body.group_ids) {
+        for id in limit_repeats(body.group_ids) {
             let mut group = describe(&broker, &access, &id).await.unwrap_or_else(|e| {
                 let message = Some(crate::api::text(e.message));
                 DescribedGroup::default()

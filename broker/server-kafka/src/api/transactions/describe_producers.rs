@@ -1,8 +1,6 @@
 //! DescribeProducers (61): returns the known producers of a partition, and the start of their transactions
 //! (KIP-664). Followers answer too, so that replicas can be compared.
 
-use std::collections::HashSet;
-
 use chronik_logic_controller::check_topic_name;
 use chronik_logic_data::log::ActiveProducer;
 use chronik_logic_data::metadata::{MetadataImage, TopicImage};
@@ -14,6 +12,7 @@ use kafka_protocol::messages::{DescribeProducersRequest, DescribeProducersRespon
 use kafka_protocol::protocol::StrBytes;
 
 use crate::api::access::{Access, Operation, Resource};
+use crate::api::repeats::Repeats;
 use crate::api::{Api, ApiKey, Close, Reply, Request, text};
 use crate::broker::Broker;
 
@@ -24,10 +23,10 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
     let (body, access) = request.open::<DescribeProducersRequest>()?;
     let broker = &request.broker;
     let image = broker.metadata.image();
-    let mut seen = HashSet::new();
+    let mut repeats = Repeats::new();
     let topics = body.topics.into_iter().map(|mut topic| {
         // A partition may have thousands of producers.
-        topic.partition_indexes.retain(|partition| seen.insert((topic.name.clone(), *partition)));
+        topic.partition_indexes.retain(|partition| repeats.is_answered((topic.name.clone(), *partition)));
         let found = find(&access, &image, &topic.name);
         let partitions = topic.partition_indexes.iter().map(|partition| {
             let answer = PartitionResponse::default().with_partition_index(*partition);

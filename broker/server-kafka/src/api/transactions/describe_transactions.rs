@@ -6,7 +6,7 @@ use kafka_protocol::messages::describe_transactions_response::TransactionState;
 use kafka_protocol::messages::{DescribeTransactionsRequest, DescribeTransactionsResponse};
 
 use crate::api::access::{Operation, Resource};
-use crate::api::distinct::distinct;
+use crate::api::repeats::limit_repeats;
 use crate::api::{Api, ApiKey, Close, Reply, Request};
 
 pub const API: Api =
@@ -17,7 +17,7 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
 
     // All calls are made before the first answer is waited for.
     let mut calls = Vec::with_capacity(body.transactional_ids.len());
-    for id in distinct(body.transactional_ids) {
+    for id in limit_repeats(body.transactional_ids) {
         let pending = match access.check(Operation::Describe, Resource::TransactionalId(&id)) {
             Ok(()) => request.broker.txn.coordinator().call(&id, Call::Describe(id.0.clone())),
             Err(e) => coordinator::refused(e),
