@@ -33,7 +33,7 @@ const LOOPS: [(Bug, &str); 10] = [
     (Bug::NoBrake, "gp3-1-wide"),
     (Bug::NoBypassSwitch, "nvme-1-large"),
     (Bug::FixedBypassThreshold, "narrow-1"),
-    (Bug::NoQuietTopics, "slow-1-rare-batch"),
+    (Bug::NoQuietTopics, "slow-1-rare-bypass"),
 ];
 
 /// The bug of this name; `all`; `common` for those that are not [`RARE`]; `damage`; or `loops`.
