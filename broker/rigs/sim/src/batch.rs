@@ -18,7 +18,7 @@ use crate::loads::{Figures, Load};
 use crate::mix::{Fault, Feature};
 use crate::planted::{first_seed_for, load_for};
 use crate::report::{NO_PANIC, Report, Violation};
-use crate::run::Plan;
+use crate::simulation::Plan;
 
 /// From this many seeds on, each feature must have met each fault.
 const SEEDS_FOR_ALL_PAIRS: usize = 1000;

@@ -21,6 +21,7 @@ mod recovery;
 mod report;
 mod restore;
 mod run;
+mod simulation;
 mod source;
 mod store;
 
@@ -76,7 +77,7 @@ fn main() -> anyhow::Result<ExitCode> {
         (Some(seed), planted, loads) => {
             let [planted, mix_of] = [planted, mix_of].map(|bugs| bugs?.first().copied());
             let load = loads.and_then(|loads| loads.first().copied());
-            run::run(run::Plan { seed, planted, mix_of, load }, trace.as_deref())?
+            simulation::run(simulation::Plan { seed, planted, mix_of, load }, trace.as_deref())?
         }
         (None, planted, Some(loads)) => {
             batch::measure(&loads, planted.and_then(|bugs| bugs.first().copied()), seeds)?
