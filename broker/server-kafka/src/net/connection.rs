@@ -348,14 +348,7 @@ impl Reader<'_> {
             client_id: facts.client_id.map(|id| self.client_id.of(&id)),
         };
         let header_bytes = facts.header_bytes;
-        // A body must pass the guard before it is decoded. The guard also says how much memory its handler will take.
-        // Requests that are not served are not decoded: `api::dispatch` closes the connection, or answers an ApiVersions.
-        let mut cost = REQUEST_OVERHEAD_BYTES;
-        if api::is_served(head.api_key, head.version) {
-            let handled_bytes =
-                api::check_body(&head, &frame[header_bytes..], self.broker.config.request_memory_bytes);
-            cost += handled_bytes.map_err(|e| self.protocol_error(&format!("{}: {e}", name_of(&head))))?;
-        }
+        let cost = self.cost_of(&head, &frame[header_bytes..])?;
 
         let bytes = frame.len();
         let charge = match charge {
@@ -373,14 +366,7 @@ impl Reader<'_> {
         // Slots limit how many handlers of all connections run at once. A handler counts only until it first waits.
         let mut slot = Some(self.budget.slot().await);
 
-        // A description can be a thousand times as large as its request, and has no budget of its own, as records have.
-        let (permit, kept) = if DESCRIBING_APIS.iter().any(|api| *api as i16 == head.api_key) {
-            let charge = Arc::new(charge);
-            (RequestPermit::new(charge.clone()), Some(charge))
-        } else {
-            (RequestPermit::new(charge), None)
-        };
-
+        let (permit, kept) = permit_for(head.api_key, charge);
         frame.advance(header_bytes);
         let request = Request {
             broker: self.broker.clone(),
@@ -404,26 +390,36 @@ impl Reader<'_> {
         })
         .await;
         let reply = reply.map_err(|Close(why)| self.protocol_error(&why))?;
-        match (reply, kept.and_then(Arc::into_inner)) {
-            (Reply::Now(frame), Some(mut charge)) if frame.len() >= CHARGED_RESPONSE_BYTES_MIN => {
-                charge.force(frame.len() as u64);
-                self.responses
-                    .push(Pending::Charged(frame, charge))
-                    .await
-                    .map_err(|WriterGone| Shutdown::Abort)
-            }
-            (reply, charge) => {
-                drop(charge);
-                self.send(reply).await
-            }
-        }
+        self.send_charged(reply, kept.and_then(Arc::into_inner)).await
     }
 
-    async fn send(&self, reply: Reply) -> Result<(), Shutdown> {
-        let pending = match reply {
-            Reply::None => return Ok(()),
-            Reply::Now(frame) => Pending::Ready(frame),
-            Reply::Later(response) => Pending::Later(response),
+    /// A body must pass the guard before it is decoded. The guard also says how much memory its handler will take.
+    /// Requests that are not served are not decoded: `api::dispatch` closes the connection, or answers an ApiVersions.
+    #[inline]
+    fn cost_of(&self, head: &RequestHead, body: &[u8]) -> Result<usize, Shutdown> {
+        if !api::is_served(head.api_key, head.version) {
+            return Ok(REQUEST_OVERHEAD_BYTES);
+        }
+        let handled_bytes = api::check_body(head, body, self.broker.config.request_memory_bytes)
+            .map_err(|e| self.protocol_error(&format!("{}: {e}", name_of(head))))?;
+        Ok(REQUEST_OVERHEAD_BYTES + handled_bytes)
+    }
+
+    fn send(&self, reply: Reply) -> impl Future<Output = Result<(), Shutdown>> {
+        self.send_charged(reply, None)
+    }
+
+    /// A large response keeps the `charge` of its request, and adds its own size.
+    async fn send_charged(&self, reply: Reply, charge: Option<Charge>) -> Result<(), Shutdown> {
+        let is_large = matches!(&reply, Reply::Now(frame) if charge.is_some() && frame.len() >= CHARGED_RESPONSE_BYTES_MIN);
+        let pending = match (reply, charge.filter(|_| is_large)) {
+            (Reply::None, _) => return Ok(()),
+            (Reply::Now(frame), None) => Pending::Ready(frame),
+            (Reply::Now(frame), Some(mut charge)) => {
+                charge.force(frame.len() as u64);
+                Pending::Charged(frame, charge)
+            }
+            (Reply::Later(response), _) => Pending::Later(response),
         };
         self.responses.push(pending).await.map_err(|WriterGone| Shutdown::Abort)
     }
@@ -450,6 +446,18 @@ impl Reader<'_> {
             CloseReason::PeerGone => Shutdown::Abort,
             CloseReason::Stopping | CloseReason::None => Shutdown::Drain,
         }
+    }
+}
+
+/// Also returns the charge if the response may need it: a description can be a thousand times as large as its request, and
+/// unlike records, it has no budget of its own.
+#[inline]
+fn permit_for(api_key: i16, charge: Charge) -> (RequestPermit, Option<Arc<Charge>>) {
+    if DESCRIBING_APIS.iter().any(|api| *api as i16 == api_key) {
+        let charge = Arc::new(charge);
+        (RequestPermit::new(charge.clone()), Some(charge))
+    } else {
+        (RequestPermit::new(charge), None)
     }
 }
 
