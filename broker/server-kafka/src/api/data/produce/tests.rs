@@ -207,6 +207,31 @@ fn a_refused_first_batch_is_not_overtaken() {
     });
 }
 
+#[test]
+fn an_oversized_first_record_does_not_block_the_next() {
+    use chronik_base_protocol::ids::{ProducerEpoch, ProducerId};
+
+    let mut storage = TestStorage::new();
+    let id = storage.create_topic("t");
+    storage.runtime.block_on(async {
+        let fixture = Fixture::new().await;
+        fixture.create_topic("t", 1).await;
+        fixture.store_in("t", storage.partition(id).unwrap());
+        let produce = async |sequence, bytes| {
+            let batch = BatchBuilder::new().producer(ProducerId(7), ProducerEpoch(0), sequence);
+            let batch = batch.record(0, None, Some(&vec![0; bytes])).build();
+            let topics = vec![produced("t", &[(0, batch)])];
+            let response: ProduceResponse =
+                fixture.call(9, &ProduceRequest::default().with_acks(1).with_topic_data(topics)).await;
+            response.responses[0].partition_responses[0].error_code
+        };
+        assert_eq!(
+            [produce(0, 2 << 20).await, produce(1, 5).await],
+            [ResponseError::MessageTooLarge.code(), 0]
+        );
+    });
+}
+
 /// `acks=1` is answered when the records are durable here, `acks=all` when other replicas have them as well.
 #[test]
 fn acks_say_how_many_replicas_must_have_the_records() {
