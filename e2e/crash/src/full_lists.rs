@@ -143,7 +143,7 @@ impl Filled {
         let count = limits.elements_max - cost(&self.body(0))?.elements;
         // An unoptimised broker would take minutes.
         let body = self.body(if Level::current() == Level::Push { count / 8 } else { count });
-        let charge = body.len() + cost(&body)?.handled_bytes();
+        let charge = body.len() + limits.handled_bytes(self.message.api_key, cost(&body)?);
         Ok((body, charge as u64))
     }
 

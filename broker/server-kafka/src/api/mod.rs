@@ -159,13 +159,7 @@ pub fn check_body(head: &RequestHead, body: &[u8], memory_bytes: usize) -> Resul
     } else {
         guard::check_body(head.api_key, head.version, body, &limits)?
     };
-
-    let of_settings = if head.api_key == ApiKey::DescribeConfigs as i16 {
-        admin::describe_configs::result_bytes(cost.elements)
-    } else {
-        0
-    };
-    Ok(cost.handled_bytes() + of_settings.min(memory_bytes))
+    Ok(limits.handled_bytes(head.api_key, cost))
 }
 
 /// Passes a request to its handler.

@@ -35,6 +35,10 @@ const ELEMENTS_MAX: usize = 1_000_000;
 const RESULT_BYTES: usize = 1 << 10;
 /// The results of this many are not charged, so that usual requests count as small, and pass while large ones wait for memory.
 const FREE_RESULTS: usize = 1 << 10;
+/// Likewise for the settings of a resource.
+const DESCRIBE_CONFIGS: i16 = 32;
+const RESOURCE_BYTES: usize = 16 << 10;
+const FREE_RESOURCES: usize = 64;
 /// However little memory is set, a request may have this many elements.
 const ELEMENTS_ALLOWED_MIN: usize = 1 << 16;
 
@@ -51,6 +55,14 @@ pub struct Limits {
 }
 
 impl Limits {
+    /// The heap for decoding an accepted request, and for a result of each element.
+    pub fn handled_bytes(&self, api_key: i16, cost: Cost) -> usize {
+        let resources =
+            if api_key == DESCRIBE_CONFIGS { cost.elements.saturating_sub(FREE_RESOURCES) } else { 0 };
+        let of_settings = (resources * RESOURCE_BYTES).min(self.elements_max * RESULT_BYTES);
+        cost.decoded_bytes + cost.elements.saturating_sub(FREE_RESULTS) * RESULT_BYTES + of_settings
+    }
+
     /// Such that the results of one request fit into the memory for all requests.
     pub fn for_memory(bytes: usize) -> Limits {
         Limits {
@@ -78,13 +90,6 @@ pub struct Cost {
     pub body_bytes: usize,
     /// Of all arrays.
     pub elements: usize,
-}
-
-impl Cost {
-    /// The heap for decoding the request, and for a result of each element.
-    pub fn handled_bytes(&self) -> usize {
-        self.decoded_bytes + self.elements.saturating_sub(FREE_RESULTS) * RESULT_BYTES
-    }
 }
 
 /// Why a request was rejected. The connection cannot be used after it, except that an unsupported version of

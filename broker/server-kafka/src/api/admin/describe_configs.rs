@@ -29,13 +29,6 @@ pub const API: Api =
 const SETTINGS_PER_TOPIC: usize = 64;
 const FURTHER_SETTINGS_MAX: usize = 100_000;
 
-/// The memory for the settings of this many resources. The first ones are free, so that usual requests count as small.
-pub fn result_bytes(resources: usize) -> usize {
-    const FREE_RESOURCES: usize = 64;
-    const RESOURCE_BYTES: usize = 16 << 10;
-    resources.saturating_sub(FREE_RESOURCES) * RESOURCE_BYTES
-}
-
 fn serve(mut request: Request) -> Result<Reply, Close> {
     let (body, access) = request.open::<DescribeConfigsRequest>()?;
     let image = request.broker.metadata.image();
