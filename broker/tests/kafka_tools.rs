@@ -332,6 +332,13 @@ async fn a_group_continues_when_its_coordinator_dies() -> Result<()> {
         await_no_lag(&mut cluster.client().await?).await?;
         cluster.kill(id);
         cluster.start(id)?;
+        // Otherwise the next kill could leave one replica in sync.
+        eventually(async || {
+            let in_sync = cluster.client().await?.topic("t").await?.partitions.remove(0).isr;
+            ensure!(in_sync.len() == 3, "in sync: {in_sync:?}");
+            Ok(())
+        })
+        .await?;
     }
     cluster.shell.output("produce --topic t", b"4")?;
     await_no_lag(&mut cluster.client().await?).await?;
