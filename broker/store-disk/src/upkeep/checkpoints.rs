@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use chronik_logic_data::feature_level::EARLY_ACKS_LEVEL;
 use chronik_logic_data::flow::pacing::Pressure;
+use chronik_logic_data::log::ProducerStateMap;
 use chronik_logic_data::store::checkpoint::{Base, Checkpoint, CheckpointError};
 use thiserror::Error;
 
@@ -42,6 +43,8 @@ pub(crate) struct CheckpointWriter {
     base: Option<Base>,
     /// The size of the last whole checkpoint.
     whole_bytes: usize,
+    /// The producers in it, in all partitions.
+    whole_producers: usize,
     /// The total size of the checkpoints that were written with the current base.
     change_bytes: usize,
     /// Whether all bases but the current one are removed, including those of earlier runs.
@@ -68,15 +71,19 @@ impl CheckpointWriter {
     }
 
     /// The contents of the checkpoint's own file. A new base is written first when the changes since the last base add
-    /// up to its size.
+    /// up to its size, or when most of its producers are gone, which each checkpoint would have to list.
     fn encode(&mut self, disk: &Disk, checkpoint: &Checkpoint, pressure: Pressure) -> Vec<u8> {
         let level = disk.live.load().feature_level;
-        if let Some(base) = self.base.as_ref().filter(|_| self.change_bytes < self.whole_bytes) {
+        let states = checkpoint.partitions.values().filter_map(|partition| partition.producers.as_ref());
+        let producers: usize = states.map(ProducerStateMap::len).sum();
+        let is_base_useful = self.change_bytes < self.whole_bytes && 2 * producers >= self.whole_producers;
+        if let Some(base) = self.base.as_ref().filter(|_| is_base_useful) {
             return checkpoint.encode_changes(base, level);
         }
 
         let whole = checkpoint.encode(level);
         self.whole_bytes = whole.len();
+        self.whole_producers = producers;
         self.change_bytes = 0;
         self.are_old_bases_removed &= self.base.take().is_none();
 
@@ -157,5 +164,30 @@ mod tests {
         let durable = storage.delivered();
         storage.crash(Debris::default(), durable);
         assert!((0..230).all(|producer| !append(&mut storage, producer)), "each retry is recognized");
+    }
+
+    #[test]
+    fn a_base_goes_when_its_producers_have_expired() {
+        let mut storage = TestStorage::new();
+        let id = storage.create_topic("t");
+        let partition = storage.partition(id).unwrap();
+        for producer in 0..200 {
+            let mut batch = BatchBuilder::new().producer(Producer { id: producer, epoch: 0 }, 0);
+            batch.push(NewRecord { timestamp: 0, key: None, value: None, headers: &[] });
+            storage.append(&partition, &batch.build()).unwrap();
+        }
+        let base_bytes_after_checkpoint = |storage: &mut TestStorage| -> u64 {
+            storage.settle();
+            storage.checkpoint(true).unwrap();
+            let entries = std::fs::read_dir(&partition.disk.data_dir).unwrap().map(Result::unwrap);
+            let bases = entries.filter(|entry| Checkpoint::is_base_name(entry.file_name().to_str().unwrap()));
+            bases.map(|base| base.metadata().unwrap().len()).sum()
+        };
+        let before = base_bytes_after_checkpoint(&mut storage);
+
+        storage.pass_time(10_000);
+        assert_eq!(partition.producer_states().expire(&partition.disk.now(), 5_000), 200);
+        let after = base_bytes_after_checkpoint(&mut storage);
+        assert!(after * 10 < before, "{before} bytes, then {after}");
     }
 }
