@@ -64,7 +64,7 @@ pub fn first_seed_for(bug: Bug) -> u64 {
         Bug::LiveObjectSwept => 13,
         Bug::RemovalsForgotten => 12,
         Bug::CheckpointAheadOfItem => 11,
-        Bug::RestartedBrokersLeaveAlone => 5,
+        Bug::RestartedBrokersLeaveAlone => 54,
         _ => 0,
     }
 }
