@@ -64,6 +64,12 @@ async fn read_for_fenced(
         }
     }
 
+    // Only a request without offsets asks who may have the records.
+    let holes = if offsets.is_empty() {
+        current_holes(&partition, offsets.start).await
+    } else {
+        partition.repairing().holes()
+    };
     let this = partition.clone();
     let source = partition.disk.readers.run(move || Ok(this.repairing().source_state())).await?;
     // The batches get their epochs from the log, which must be the one that they were read from.
@@ -75,8 +81,30 @@ async fn read_for_fenced(
     Ok(RepairAnswer {
         batches: Blob(read.pieces.concat().into()),
         cleaned_to: (source.cleaned_to, source.cleaned_to),
-        log: Some(SourceLog { end, epoch, is_damaged, holes: partition.repairing().holes() }),
+        log: Some(SourceLog { end, epoch, is_damaged, holes }),
     })
+}
+
+/// The recorded holes, except those that can be read from `from` on. A file may have been unreadable for one start, and only the
+/// last replica that may lead searches its disk again.
+async fn current_holes(partition: &Arc<Partition>, from: Offset) -> Vec<Range<Offset>> {
+    let mut holes = Vec::new();
+    for hole in partition.repairing().holes() {
+        let first = hole.start.max(from);
+        if first >= hole.end || !has_batch_at(partition, first..hole.end).await {
+            holes.push(hole);
+        }
+    }
+    holes
+}
+
+/// Whether an intact batch has the first of these offsets.
+async fn has_batch_at(partition: &Arc<Partition>, offsets: Range<Offset>) -> bool {
+    let Ok(read) = partition.reader().read_even_if_fenced(offsets.start, offsets.end, 1).await else {
+        return false;
+    };
+    let first = read.pieces.first().and_then(|piece| Batches::new(piece, Crc::Check).next()?.ok());
+    first.is_some_and(|(header, _)| header.base_offset <= offsets.start)
 }
 
 /// Checks that this replica can answer the request, and returns how far its log is compacted.

@@ -12,6 +12,7 @@ use chronik_logic_data::log::{FirstBatch, NotAborted, Transactor};
 use chronik_logic_data::replication::{RepairAnswer, RepairRequest, SourceLog};
 
 use super::*;
+use crate::handle::read_for_repair;
 use crate::logs::acceptance::accept_losses;
 use crate::partition::repair::source::{OtherReplica, Replicas};
 use crate::testing::{Debris, TestStorage};
@@ -385,4 +386,25 @@ fn a_damaged_replica_is_named_unless_it_is_known_to_lack_the_records() {
     };
     assert!(is_named(vec![2..3, 5..8]));
     assert!(!is_named(vec![2..3, 5..9]));
+}
+
+#[test]
+fn a_replica_whose_file_is_readable_again_does_not_deny_its_records() {
+    let holes = |fixture: &Fixture| {
+        let request =
+            RepairRequest { partition: fixture.id, offsets: 2..2, is_whole_copy: false, is_fenced: true };
+        let answer = fixture.storage.runtime.block_on(read_for_repair(fixture.partition(), request));
+        answer.unwrap().log.unwrap().holes
+    };
+    let mut fixture = Fixture::with_transactions();
+    let mut intact = Vec::new();
+    fixture.edit_segment(|content| intact = std::mem::replace(content, vec![0; content.len()]));
+    fixture.crash();
+    fixture.storage.checkpoint(true).unwrap();
+    assert_eq!(holes(&fixture), [0..1, 2..3, 4..5]);
+
+    fixture.edit_segment(|content| *content = intact);
+    fixture.flip_in_segment("<once>");
+    fixture.storage.restart();
+    assert_eq!(holes(&fixture), [0..1, 4..5]);
 }
