@@ -134,6 +134,9 @@ pub struct BrokerReport {
     pub disks: Vec<DiskSpace>,
     /// Of the first thousand topics, those with replicas on this broker.
     pub topics: Vec<TopicReport>,
+    /// The sums over all topics that match the filter. Null if the broker runs an older version.
+    #[serde(default)]
+    pub traffic: Option<TrafficReport>,
     /// The 200 groups of this coordinator with the greatest lag.
     pub groups: Vec<GroupReport>,
     /// How many others it has.
@@ -163,6 +166,14 @@ pub struct WalReport {
     pub delayed_for_producers: u64,
     #[serde(default)]
     pub delayed_for_operations: u64,
+}
+
+/// The records that a broker has received and sent.
+#[derive(Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct TrafficReport {
+    pub produced_records: u64,
+    pub fetched_records: u64,
 }
 
 /// A topic on one broker. The counters are those of `/metrics`.

@@ -9,7 +9,7 @@ use chronik_base_protocol::ids::BrokerId;
 use chronik_cluster_monitoring::metrics::{Lags, Space};
 use chronik_cluster_monitoring::version;
 use chronik_cluster_peer::message::monitoring::{
-    BrokerReport, Filter, GroupReport, ProfileReport, TopicReport, WalReport,
+    BrokerReport, Filter, GroupReport, ProfileReport, TopicReport, TrafficReport, WalReport,
 };
 use chronik_cluster_peer::{PeerRequest, PeerResponse};
 use chronik_logic_coordinators::group::Shard;
@@ -40,6 +40,7 @@ pub async fn of(broker: &Arc<Broker>, id: BrokerId, filter: &Filter) -> Option<B
         return None;
     };
     if !is_filtered_there {
+        report.traffic.take_if(|_| *filter != Filter::All);
         report.groups.retain(|group| filter.has_group(&group.id, group.topics.iter().map(String::as_str)));
     }
     Some(*report)
@@ -62,6 +63,7 @@ pub async fn own(broker: &Arc<Broker>, filter: &Filter) -> BrokerReport {
         is_disk_saturated: broker.logs.is_disk_saturated(),
         condition: Some(broker.condition()),
         topics: topics(broker, &image, space.as_deref(), filter),
+        traffic: Some(traffic(broker, &image, filter)),
         disks: space.as_ref().map(|space| space.disks.clone()).unwrap_or_default(),
         groups,
         more_groups,
@@ -141,6 +143,16 @@ fn topics(
             })
         });
     topics.collect()
+}
+
+fn traffic(broker: &Broker, image: &MetadataImage, filter: &Filter) -> TrafficReport {
+    let topics = image.topics().filter(|topic| filter.has_topic(&topic.name));
+    let mut sums = TrafficReport::default();
+    for traffic in topics.filter_map(|topic| broker.metrics.storage.traffic.existing(topic.id)) {
+        sums.produced_records += traffic.produced.records();
+        sums.fetched_records += traffic.fetched.records();
+    }
+    sums
 }
 
 /// The WAL profiles with which this broker has written.
