@@ -90,6 +90,18 @@ pub(super) enum Target<'a> {
     Transaction(&'a str),
 }
 
+impl std::fmt::Display for Target<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Target::Any => write!(f, "the cluster"),
+            Target::Controller => write!(f, "the controller"),
+            Target::Broker(id) | Target::BrokerOrAny(id) => write!(f, "broker {id}"),
+            Target::Leader(topic, partition) => write!(f, "the leader of {topic}-{partition}"),
+            Target::Group(id) | Target::Transaction(id) => write!(f, "the coordinator of {id}"),
+        }
+    }
+}
+
 /// Boxed, because it is large and part of every request.
 type Connecting<'a> = Pin<Box<dyn Future<Output = Result<&'a mut Connection, ClientError>> + Send + 'a>>;
 
@@ -145,6 +157,22 @@ impl Client {
         Ok(client)
     }
 
+    /// Another client for the same cluster, for calls that run beside those of this one. It has this one's retry limit and its own
+    /// `timeout`, and connects when it is first used.
+    pub fn fork(&self, timeout: Duration) -> Client {
+        Client {
+            bootstrap: self.bootstrap.clone(),
+            timeout,
+            transport: self.transport.clone(),
+            connections: HashMap::new(),
+            preferred: String::new(),
+            brokers: self.brokers.clone(),
+            leaders: HashMap::new(),
+            needs_metadata: self.needs_metadata,
+            policy: self.policy,
+        }
+    }
+
     /// Returns the cluster's metadata with the given topics, or all topics for `None`. Missing topics are not
     /// created.
     ///
@@ -154,6 +182,18 @@ impl Client {
         let request = metadata_request(topics);
         let response = self.call(Target::Any, &request, |response| response.error_code).await?;
         self.remember(response)
+    }
+
+    /// The metadata of those of the topics that exist, and that this client may describe.
+    ///
+    /// # Errors
+    /// [`ClientError`], with Kafka's error name if the server rejects the request.
+    pub async fn existing_topics(&mut self, names: &[&str]) -> Result<Vec<Topic>, ClientError> {
+        let request = metadata_request(Some(names));
+        let mut response = self.call(Target::Any, &request, |response| response.error_code).await?;
+        let hidden = [ResponseError::UnknownTopicOrPartition, ResponseError::TopicAuthorizationFailed];
+        response.topics.retain(|topic| hidden.iter().all(|error| error.code() != topic.error_code));
+        Ok(self.remember(response)?.topics)
     }
 
     /// Like [`Client::cluster`], without retries.

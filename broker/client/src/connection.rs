@@ -26,6 +26,7 @@ use kafka_protocol::messages::{
     ShareGroupDescribeRequest, ShareGroupHeartbeatRequest,
 };
 use kafka_protocol::messages::{CreateAclsRequest, DeleteAclsRequest, DescribeAclsRequest};
+use kafka_protocol::messages::{DeleteShareGroupOffsetsRequest, OffsetDeleteRequest};
 use kafka_protocol::protocol::{Decodable, Encodable, HeaderVersion, Request, StrBytes, VersionRange};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -96,6 +97,8 @@ supported! {
     AlterShareGroupOffsetsRequest => 0..=0,
     OffsetFetchRequest => 8..=9,
     OffsetCommitRequest => 8..=9,
+    OffsetDeleteRequest => 0..=0,
+    DeleteShareGroupOffsetsRequest => 0..=0,
     DeleteGroupsRequest => 2..=2,
     ListTransactionsRequest => 0..=0,
     DescribeTransactionsRequest => 0..=0,

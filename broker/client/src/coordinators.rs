@@ -48,7 +48,8 @@ impl Client {
             let brokers: Vec<i32> = self.cluster(Some(&[])).await?.brokers.into_keys().collect();
             let mut responses = Vec::with_capacity(brokers.len());
             for id in brokers {
-                let result = self.call_once(Target::Broker(id), request).await;
+                let target = Target::Broker(id);
+                let result = retry.watch(self.call_once(target, request), target, R::KEY).await;
                 let outcome = result.as_ref().map(&code);
                 if retry.after_outcome(outcome).await {
                     // Its work may have moved to a broker that has answered already.

@@ -7,11 +7,14 @@ use kafka_protocol::messages::consumer_group_describe_response::Assignment;
 use kafka_protocol::messages::offset_commit_request::{
     OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
+use kafka_protocol::messages::offset_delete_request::{
+    OffsetDeleteRequestPartition, OffsetDeleteRequestTopic,
+};
 use kafka_protocol::messages::offset_fetch_request::OffsetFetchRequestGroup;
 use kafka_protocol::messages::{
     ApiKey, ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse, DeleteGroupsRequest,
     DescribeGroupsRequest, DescribeGroupsResponse, GroupId, ListGroupsRequest, OffsetCommitRequest,
-    OffsetCommitResponse, OffsetFetchRequest, OffsetFetchResponse,
+    OffsetCommitResponse, OffsetDeleteRequest, OffsetFetchRequest, OffsetFetchResponse,
 };
 use kafka_protocol::protocol::StrBytes;
 
@@ -306,6 +309,32 @@ impl Client {
             }
         }
         Ok(())
+    }
+
+    /// Deletes a group's offsets in partitions of a topic that none of its members subscribes to.
+    ///
+    /// # Errors
+    /// [`ClientError`], with Kafka's error name if the server rejects the request, e.g. `GROUP_SUBSCRIBED_TO_TOPIC`.
+    pub async fn delete_offsets(
+        &mut self,
+        id: &str,
+        topic: &str,
+        partitions: &[i32],
+    ) -> Result<(), ClientError> {
+        let partition = |index: &i32| OffsetDeleteRequestPartition::default().with_partition_index(*index);
+        let requested = OffsetDeleteRequestTopic::default()
+            .with_name(topic_name(topic))
+            .with_partitions(partitions.iter().map(partition).collect());
+        let request = OffsetDeleteRequest::default().with_group_id(group_id(id)).with_topics(vec![requested]);
+        let (response, was_repeated) = self.change(Target::Group(id), &request, |r| r.error_code).await?;
+
+        // A group without members may end with its last offset.
+        if was_repeated && response.error_code == ResponseError::GroupIdNotFound.code() {
+            return Ok(());
+        }
+        let of_partitions = response.topics.iter().flat_map(|topic| &topic.partitions).map(|p| p.error_code);
+        let code = first_error([response.error_code].into_iter().chain(of_partitions));
+        Ok(check(code, None, || format!("delete the offsets of group {id} in topic {topic}"))?)
     }
 
     /// Deletes a group without members, and its offsets.

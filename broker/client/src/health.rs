@@ -5,13 +5,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use chronik_logic_data::fence_report::{FENCES_TAG, FenceReport};
-use chronik_logic_data::health::{BrokerFacts, CONDITION_TAG, Condition, ConditionReport};
+use chronik_logic_data::health::{
+    BrokerFacts, CONDITION_TAG, Condition, ConditionReport, VOTERS_TAG, Voters,
+};
 use kafka_protocol::messages::{DescribeClusterRequest, DescribeClusterResponse};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::cluster::{Broker, Client};
+use super::cluster::{Broker, Client, Target};
 use super::connection::Connection;
+use super::error::ClientError;
 use super::quorum::Members;
 
 /// For connecting, logging in and the answer together.
@@ -62,6 +65,17 @@ impl Client {
             condition: answers.get(&broker.id).copied().unwrap_or_default(),
         });
         facts.collect()
+    }
+
+    /// How many voters the metadata quorum has, and should have. `None` from brokers of Kafka and of older versions, and for a
+    /// client that may not describe the cluster.
+    ///
+    /// # Errors
+    /// [`ClientError`] if no server answers.
+    pub async fn voters(&mut self) -> Result<Option<Voters>, ClientError> {
+        let request = DescribeClusterRequest::default().with_unknown_tagged_field(VOTERS_TAG, Bytes::new());
+        let response = self.call(Target::Any, &request, |response| response.error_code).await?;
+        Ok(response.unknown_tagged_fields.get(&VOTERS_TAG).and_then(|field| Voters::decode(field)))
     }
 
     /// What keeps the first of a broker's partitions fenced. Empty if it does not answer, or is of an older version.

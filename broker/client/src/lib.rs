@@ -20,9 +20,11 @@ mod configs;
 mod connection;
 mod coordinators;
 mod error;
+mod fetch_many;
 mod first_connection;
 mod groups;
 mod health;
+mod offsets;
 mod plan;
 mod quorum;
 mod quotas;
@@ -50,7 +52,7 @@ pub use batch::{
 pub use chronik_base_protocol::compression;
 pub use chronik_base_protocol::ids::BrokerId;
 pub use chronik_logic_data::fence_report::FenceReport;
-pub use chronik_logic_data::health::{BrokerFacts, Condition, Fault};
+pub use chronik_logic_data::health::{BrokerFacts, Condition, Fault, Voters};
 pub use chronik_logic_data::last_rebalance::LastRebalance;
 pub use chronik_logic_data::layout::{Host, Layout};
 pub use chronik_logic_data::security::acl::{
@@ -64,6 +66,7 @@ pub use cluster::{Broker, Client, Cluster, Partition, Topic, address};
 pub use configs::{ConfigDetails, ConfigSynonym};
 pub use connection::{Connection, RequestVersion};
 pub use error::{ClientError, Refusal, error_name};
+pub use fetch_many::{FetchOffset, FetchOptions};
 pub use groups::{CommittedOffset, Group, GroupEpochs, GroupMember, ListedGroup, MemberProgress};
 pub use kafka_protocol::error::ResponseError;
 pub use plan::{Placed, Placement, Plan, Shortage};

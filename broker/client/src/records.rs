@@ -6,6 +6,7 @@ use bytes::Bytes;
 use chronik_base_protocol::isolation::Isolation;
 use kafka_protocol::messages::delete_records_request::{DeleteRecordsPartition, DeleteRecordsTopic};
 use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
+use kafka_protocol::messages::fetch_response::PartitionData;
 use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use kafka_protocol::messages::offset_for_leader_epoch_request::{
     OffsetForLeaderPartition, OffsetForLeaderTopic,
@@ -79,6 +80,20 @@ pub enum Position {
     Time(i64),
 }
 
+impl Position {
+    /// The first offset that the leader has on its own disk. Earlier records may be in the tier.
+    pub const EARLIEST_LOCAL: Position = Position::Time(-4);
+
+    /// The timestamp in a ListOffsets request.
+    pub(super) fn wire(self) -> i64 {
+        match self {
+            Position::Earliest => -2,
+            Position::Latest => -1,
+            Position::Time(timestamp) => timestamp,
+        }
+    }
+}
+
 /// The result of a fetch.
 #[derive(Debug, Clone)]
 pub struct Fetched {
@@ -103,7 +118,7 @@ pub struct ReplicaFetched {
 }
 
 /// The maximum time that the server waits for new records, in milliseconds.
-const FETCH_WAIT_MS_MAX: i32 = 5_000;
+pub(super) const FETCH_WAIT_MS_MAX: i32 = 5_000;
 
 /// The time that the server may wait for other replicas, in milliseconds.
 const PRODUCE_TIMEOUT_MS: i32 = 30_000;
@@ -273,14 +288,8 @@ impl Client {
         position: Position,
         isolation: Isolation,
     ) -> Result<i64, ClientError> {
-        let timestamp = match position {
-            Position::Earliest => -2,
-            Position::Latest => -1,
-            Position::Time(timestamp) => timestamp,
-        };
-
         let requested =
-            ListOffsetsPartition::default().with_partition_index(partition).with_timestamp(timestamp);
+            ListOffsetsPartition::default().with_partition_index(partition).with_timestamp(position.wire());
         let requested =
             ListOffsetsTopic::default().with_name(topic_name(topic)).with_partitions(vec![requested]);
         let request = ListOffsetsRequest::default()
@@ -303,8 +312,7 @@ impl Client {
     /// # Errors
     /// [`ClientError`], with Kafka's error name if the server rejects the request.
     pub async fn local_start(&mut self, topic: &str, partition: i32) -> Result<i64, ClientError> {
-        const EARLIEST_LOCAL: i64 = -4;
-        self.list_offset(topic, partition, Position::Time(EARLIEST_LOCAL)).await
+        self.list_offset(topic, partition, Position::EARLIEST_LOCAL).await
     }
 
     /// Deletes the records before an offset. Returns the first offset of the partition.
@@ -380,7 +388,13 @@ pub(super) fn fetched(
     what: impl Fn() -> String + Copy,
 ) -> Result<ReplicaFetched, ClientError> {
     check(response.error_code, None, what)?;
-    let result = first(first(response.responses, what)?.partitions, what)?;
+    of_partition(first(first(response.responses, what)?.partitions, what)?, what)
+}
+
+pub(super) fn of_partition(
+    result: PartitionData,
+    what: impl FnOnce() -> String,
+) -> Result<ReplicaFetched, ClientError> {
     check(result.error_code, None, what)?;
     let fetched = Fetched {
         records: result.records.unwrap_or_default(),

@@ -6,16 +6,19 @@
 
 use std::time::Duration;
 
+use chronik_base_protocol::wire::guard;
 use kafka_protocol::error::ResponseError;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::cluster::{Client, Target};
 use super::connection::{Connection, RequestVersion};
 use super::error::{ClientError, Refusal};
 
-const PAUSE: Duration = Duration::from_millis(100);
+pub(super) const PAUSE: Duration = Duration::from_millis(100);
 /// Most elections are over sooner.
 const LONG_WAIT: Duration = Duration::from_secs(3);
+/// Further attempts get this time even if the first has used up the limit. It is enough to find a hung broker's successor.
+const LAST_CHANCE: Duration = Duration::from_secs(5);
 /// `COORDINATOR_LOAD_IN_PROGRESS`, `COORDINATOR_NOT_AVAILABLE`, `NOT_COORDINATOR`
 pub(super) const COORDINATOR_NOT_READY: [i16; 3] = [14, 15, 16];
 
@@ -31,6 +34,7 @@ pub(super) struct Retry {
     policy: Policy,
     /// How long to wait for a coordinator, whatever the policy: its first request makes it load.
     coordinator_limit: Duration,
+    began: Instant,
     first_failure: Option<Instant>,
 }
 
@@ -45,7 +49,7 @@ impl Retry {
             _ => return false,
         };
         let waited = self.first_failure.get_or_insert_with(Instant::now).elapsed();
-        if waited >= limit {
+        if self.time_left(limit).is_zero() {
             return false;
         }
         if let Some(notify) = self.policy.on_long_wait.take_if(|_| waited >= LONG_WAIT) {
@@ -53,6 +57,40 @@ impl Retry {
         }
         sleep(PAUSE).await;
         true
+    }
+
+    /// What is left of `limit`, which counts from the start of the request.
+    fn time_left(&self, limit: Duration) -> Duration {
+        let since_failure = self.first_failure.map_or(Duration::ZERO, |at| at.elapsed());
+        limit.saturating_sub(self.began.elapsed()).max(limit.min(LAST_CHANCE).saturating_sub(since_failure))
+    }
+
+    /// Awaits an attempt. A server that hangs is reported long before the timeout, and cannot extend the limit by another one.
+    pub(super) async fn watch<T>(
+        &mut self,
+        attempt: impl Future<Output = Result<T, ClientError>>,
+        target: Target<'_>,
+        api_key: i16,
+    ) -> Result<T, ClientError> {
+        let no_answer = |after| {
+            let api = guard::request(api_key).map_or("a request", |api| api.name).to_owned();
+            ClientError::Timeout { address: target.to_string(), api, after }
+        };
+        let is_bounded = self.first_failure.is_some() && !self.policy.limit.is_zero();
+        let limit =
+            if is_bounded { self.time_left(self.policy.limit).max(LAST_CHANCE) } else { Duration::MAX };
+
+        let mut attempt = std::pin::pin!(timeout(limit, attempt));
+        let ended = match timeout(LONG_WAIT, &mut attempt).await {
+            Ok(ended) => ended,
+            Err(_) => {
+                if let Some(notify) = self.policy.on_long_wait.take() {
+                    notify(&no_answer(LONG_WAIT));
+                }
+                attempt.await
+            }
+        };
+        ended.unwrap_or_else(|_| Err(no_answer(Duration::from_secs(self.began.elapsed().as_secs()))))
     }
 
     /// Like [`Retry::after`], for an attempt that may have returned a response with this error code.
@@ -69,8 +107,9 @@ impl Retry {
 }
 
 impl Client {
-    /// Repeats each request for up to `limit` after its first [transient](ClientError::is_transient) failure, as a program
-    /// needs to survive a rolling restart. Returns the previous limit, which is zero for a new client.
+    /// Repeats each request after a [transient](ClientError::is_transient) failure until `limit` has passed, as a program needs
+    /// to survive a rolling restart. A first attempt that has taken nearly as long leaves five more seconds.
+    /// Returns the previous limit, which is zero for a new client.
     ///
     /// A change that turns out to be done by an earlier attempt is a success. A batch without a producer id, and the request of
     /// [`Client::call_any`], are never sent twice.
@@ -78,7 +117,7 @@ impl Client {
         std::mem::replace(&mut self.policy.limit, limit)
     }
 
-    /// Calls `notify` once for each request that is still being repeated after three seconds.
+    /// Calls `notify` once for each request that is still being repeated, or has no response, after three seconds.
     pub fn on_long_wait(&mut self, notify: fn(&ClientError)) {
         self.policy.on_long_wait = Some(notify);
     }
@@ -88,7 +127,12 @@ impl Client {
     }
 
     pub(super) fn retry(&self) -> Retry {
-        Retry { policy: self.policy, coordinator_limit: Duration::ZERO, first_failure: None }
+        Retry {
+            policy: self.policy,
+            coordinator_limit: Duration::ZERO,
+            began: Instant::now(),
+            first_failure: None,
+        }
     }
 
     pub(super) fn coordinator_retry(&self) -> Retry {
@@ -144,13 +188,12 @@ impl Client {
 
         let mut sent = 0;
         loop {
-            let result = match self.connection(target).await {
-                Ok(connection) => {
-                    sent += 1;
-                    connection.call(request).await
-                }
-                Err(error) => Err(error),
+            let attempt = async {
+                let connection = self.connection(target).await?;
+                sent += 1;
+                connection.call(request).await
             };
+            let result = retry.watch(attempt, target, R::KEY).await;
 
             let mut outcome = result.as_ref().map(&code);
             if let Target::Leader(topic, partition) = target

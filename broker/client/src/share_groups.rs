@@ -1,13 +1,16 @@
 //! Administration of share groups (KIP-932).
 
 use bytes::{Buf, Bytes};
+use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::alter_share_group_offsets_request::{
     AlterShareGroupOffsetsRequestPartition, AlterShareGroupOffsetsRequestTopic,
 };
+use kafka_protocol::messages::delete_share_group_offsets_request::DeleteShareGroupOffsetsRequestTopic;
 use kafka_protocol::messages::describe_share_group_offsets_request::DescribeShareGroupOffsetsRequestGroup;
 use kafka_protocol::messages::{
-    AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsResponse, ApiKey, DescribeShareGroupOffsetsRequest,
-    DescribeShareGroupOffsetsResponse, ShareGroupDescribeRequest, ShareGroupDescribeResponse,
+    AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsResponse, ApiKey, DeleteShareGroupOffsetsRequest,
+    DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsResponse, ShareGroupDescribeRequest,
+    ShareGroupDescribeResponse,
 };
 
 use super::admin::first;
@@ -143,6 +146,26 @@ impl Client {
             }
         }
         Ok(())
+    }
+
+    /// Deletes the offsets that a share group without members has in a topic.
+    ///
+    /// # Errors
+    /// [`ClientError`], with Kafka's error name if the server rejects the request, e.g. `NON_EMPTY_GROUP`.
+    pub async fn delete_share_offsets(&mut self, id: &str, topic: &str) -> Result<(), ClientError> {
+        let requested = DeleteShareGroupOffsetsRequestTopic::default().with_topic_name(topic_name(topic));
+        let request = DeleteShareGroupOffsetsRequest::default()
+            .with_group_id(group_id(id))
+            .with_topics(vec![requested]);
+        let (response, was_repeated) = self.change(Target::Group(id), &request, |r| r.error_code).await?;
+
+        let what = || format!("delete the offsets of group {id} in topic {topic}");
+        check(response.error_code, response.error_message.as_deref(), what)?;
+        let result = first(response.responses, what)?;
+        if was_repeated && result.error_code == ResponseError::UnknownTopicOrPartition.code() {
+            return Ok(());
+        }
+        Ok(check(result.error_code, result.error_message.as_deref(), what)?)
     }
 }
 

@@ -128,6 +128,17 @@ impl ShareMember {
         !self.partitions.is_empty()
     }
 
+    /// Sends a heartbeat if one is due. A member that takes long between two fetches calls this meanwhile.
+    ///
+    /// # Errors
+    /// [`ClientError`]. The member can be used again afterwards.
+    pub async fn keep_alive(&mut self, client: &mut Client) -> Result<(), ClientError> {
+        if Instant::now() >= self.heartbeat_due {
+            self.heartbeat(client).await?;
+        }
+        Ok(())
+    }
+
     /// Asks the next of its leaders for at most `max_records`. Asking all of them takes at most `wait`.
     ///
     /// # Errors
@@ -140,9 +151,7 @@ impl ShareMember {
     ) -> Result<Vec<Acquired>, ClientError> {
         let mut retry = client.retry();
         loop {
-            if Instant::now() >= self.heartbeat_due {
-                self.heartbeat(client).await?;
-            }
+            self.keep_alive(client).await?;
             // The records of a lost response are released when its connection ends.
             match self.fetch_once(client, max_records, wait).await {
                 Err(error) if retry.after(&error).await => {}

@@ -80,7 +80,9 @@ pub use quorum::producer_ids::{
     PRODUCER_ID_BLOCK, ProducerIdBlock, allocate_producer_ids, first_reliable_producer_id,
 };
 pub use quorum::recovery::{RecoveredPartition, Recovery, Survival, Survivors, recover};
-pub use quorum::voters::{Member, VoterChange, choose_voters, has_default_voters, next_voters};
+pub use quorum::voters::{
+    Member, VoterChange, choose_voters, has_default_voters, next_voters, wanted_voters,
+};
 pub use replicas::is_active;
 pub use requests::{BrokerAnswer, BrokerRequest, decide};
 pub use restore::newer_backup::catch_up_with_backup;

@@ -8,6 +8,8 @@ use crate::metadata::{BrokerRegistration, Impairment};
 
 /// The tagged field by which DescribeCluster asks for the broker's [`ConditionReport`], and in which the response has it.
 pub const CONDITION_TAG: i32 = 10_000;
+/// The same for the [`Voters`].
+pub const VOTERS_TAG: i32 = 10_002;
 
 /// The state of a running broker. It knows more of itself than the metadata does.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -48,6 +50,38 @@ impl ConditionReport {
     /// `None` if the field has another format.
     pub fn decode(bytes: &[u8]) -> Option<ConditionReport> {
         serde_json::from_slice(bytes).ok()
+    }
+}
+
+/// The size of the metadata quorum.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Voters {
+    /// `None` while the voters change, or no active controller confirms them.
+    pub confirmed: Option<usize>,
+    /// As many as an administrator has chosen, or as the cluster chooses for its brokers.
+    pub wanted: usize,
+}
+
+impl Voters {
+    /// The content of the tagged field.
+    pub fn encode(&self) -> Vec<u8> {
+        serde_json::to_vec(self).unwrap_or_default()
+    }
+
+    /// `None` if the field has another format.
+    pub fn decode(bytes: &[u8]) -> Option<Voters> {
+        serde_json::from_slice(bytes).ok()
+    }
+
+    /// What the quorum lacks, if anything.
+    pub fn problem(self) -> Option<Problem> {
+        let Voters { confirmed, wanted } = self;
+        let message = match confirmed {
+            Some(confirmed) if confirmed >= wanted => return None,
+            Some(confirmed) => format!("the metadata quorum has {confirmed} of {wanted} voters"),
+            None => "the voters of the metadata quorum are changing, or cannot be confirmed".to_string(),
+        };
+        Some(Problem { kind: "too-few-voters", broker: None, message })
     }
 }
 
@@ -134,6 +168,11 @@ impl BrokerFacts {
             is_drained.then_some(Fault::Drained),
         ];
         faults.into_iter().flatten().collect()
+    }
+
+    /// Whether it may have died unnoticed. The metadata is then no evidence for the partitions in whose ISR it is.
+    pub fn is_silent(&self) -> bool {
+        self.faults().contains(&Fault::Silent)
     }
 
     pub fn problems(&self) -> Vec<Problem> {

@@ -185,3 +185,22 @@ async fn only_a_batch_with_a_producer_id_is_sent_twice() {
     fixture.unanswered().produce("t", 0, Acks::All, batch).await.unwrap();
     assert_eq!(fixture.state.lock().unwrap().batches, 3);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_server_that_hangs_extends_the_limit_only_by_the_last_chance() {
+    let policy = Policy { limit: Duration::from_secs(30), on_long_wait: None };
+    let mut retry =
+        Retry { policy, coordinator_limit: Duration::ZERO, began: Instant::now(), first_failure: None };
+    let hang = async || -> Result<(), ClientError> {
+        sleep(policy.limit).await;
+        Err(ClientError::Timeout { address: "a".to_owned(), api: "Metadata".to_owned(), after: policy.limit })
+    };
+
+    let error = loop {
+        let error = retry.watch(hang(), Target::Broker(2), ApiKey::Metadata as i16).await.unwrap_err();
+        if !retry.after(&error).await {
+            break error;
+        }
+    };
+    assert_eq!(error.to_string(), "broker 2 did not answer Metadata within 35 s");
+}

@@ -12,9 +12,11 @@
 use std::sync::Arc;
 
 use chronik_base_protocol::ids::BrokerId;
+use chronik_logic_data::health::Voters;
 use chronik_logic_data::metadata::{MetadataImage, PartitionImage};
 use serde::{Deserialize, Serialize};
 
+use crate::quorum::voters::wanted_voters;
 use crate::replicas::{all_partitions, is_active};
 
 /// A partition that a restart affects, and how.
@@ -57,6 +59,11 @@ pub struct Quorum {
 }
 
 impl Quorum {
+    /// The number of voters, beside the number that the brokers of `image` should have.
+    pub fn size(&self, image: &MetadataImage) -> Voters {
+        Voters { confirmed: (!self.is_uncertain).then_some(self.voters.len()), wanted: wanted_voters(image) }
+    }
+
     pub(super) fn why_uncertain(&self) -> Option<String> {
         let why = "the metadata quorum may need this broker: its voters are changing, or no active controller answers";
         self.is_uncertain.then(|| why.to_string())

@@ -13,6 +13,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use chronik_base_protocol::ids::{BrokerId, DiskUuid, kafka_text};
+use chronik_logic_data::metadata::MetadataImage;
 use kafka_protocol::error::ResponseError;
 
 use crate::ControllerError;
@@ -46,24 +47,38 @@ impl Member {
 /// How many brokers vote, unless an administrator chooses.
 fn default_count(members: &[Member]) -> usize {
     let staying: Vec<&Member> = members.iter().filter(|m| m.is_staying).collect();
+    let count_among =
+        |members: &[&Member]| count_for(members.iter().map(|m| (m.rack.as_deref(), m.node.as_deref())));
     let count = count_among(&staying);
     // The vote of a lost broker goes to another one, which must not give that one's rack the majority.
     let present: Vec<&Member> = staying.into_iter().filter(|m| !m.is_lost).collect();
     if present.len() >= count { count.min(count_among(&present)) } else { count }
 }
 
-fn count_among(members: &[&Member]) -> usize {
+/// How many voters the quorum should have once all registered brokers run.
+pub fn wanted_voters(image: &MetadataImage) -> usize {
+    let staying = image.brokers().values().filter(|broker| !broker.maintenance.decommissioning);
+    match image.chosen_voters() {
+        Some(chosen) => chosen.len().min(staying.count()),
+        None => count_for(staying.map(|broker| (broker.rack.as_deref(), broker.node()))),
+    }
+}
+
+/// The number of voters for brokers with these racks and nodes.
+fn count_for<'a>(places: impl Iterator<Item = (Option<&'a str>, Option<&'a str>)>) -> usize {
+    let mut brokers = 0;
     let mut seen = BTreeSet::new();
     let mut nodes_by_rack = BTreeMap::<_, usize>::new();
-    for member in members {
-        if member.node.as_deref().is_none_or(|node| seen.insert(node)) {
-            *nodes_by_rack.entry(member.rack.as_deref()).or_default() += 1;
+    for (rack, node) in places {
+        brokers += 1;
+        if node.is_none_or(|node| seen.insert(node)) {
+            *nodes_by_rack.entry(rack).or_default() += 1;
         }
     }
 
     let survives_any_rack =
         |voters: usize| nodes_by_rack.values().map(|nodes| (voters / 2).min(*nodes)).sum::<usize>() >= voters;
-    match (members.len(), nodes_by_rack.values().sum::<usize>()) {
+    match (brokers, nodes_by_rack.values().sum::<usize>()) {
         (0..=2, _) => 1,
         (_, 0..=4) => 3,
         _ if survives_any_rack(3) && !survives_any_rack(5) => 3,

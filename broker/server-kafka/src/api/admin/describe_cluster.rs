@@ -1,8 +1,8 @@
-//! DescribeCluster (60): returns the brokers and the controller, and to Chronik's tools also this broker's condition.
+//! DescribeCluster (60): returns the brokers and the controller, and to Chronik's tools also this broker's condition and the number of voters.
 
 use chronik_logic_controller::ControllerError;
 use chronik_logic_data::fence_report::{FENCES_TAG, FenceReport};
-use chronik_logic_data::health::{CONDITION_TAG, ConditionReport};
+use chronik_logic_data::health::{CONDITION_TAG, ConditionReport, VOTERS_TAG};
 use chronik_logic_data::metadata::MetadataImage;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::describe_cluster_response::DescribeClusterBroker;
@@ -58,6 +58,15 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
         let mut reports = request.broker.logs.fence_reports();
         reports.retain(|report| access.allows(Operation::Describe, Resource::Topic(&report.topic)));
         response.unknown_tagged_fields.insert(FENCES_TAG, FenceReport::encode_all(&reports).into());
+    }
+    if body.unknown_tagged_fields.contains_key(&VOTERS_TAG)
+        && access.allows(Operation::Describe, Resource::Cluster)
+    {
+        let broker = request.broker.clone();
+        return request.later(async move {
+            let voters = broker.metadata.quorum().await.size(&broker.metadata.image());
+            response.with_unknown_tagged_field(VOTERS_TAG, voters.encode().into())
+        });
     }
     request.reply(&response)
 }
