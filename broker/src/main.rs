@@ -72,7 +72,7 @@ enum Command {
     Segment(SegmentArgs),
     /// List, create, describe, alter and delete topics
     Topics(TopicsArgs),
-    /// List, describe and delete consumer, share and streams groups, and reset their offsets
+    /// List, describe and delete consumer, share and streams groups, and manage their offsets
     Groups(GroupsArgs),
     /// List, add and remove access rules (ACLs)
     Acls(AclsArgs),
@@ -98,7 +98,7 @@ enum Command {
     ///
     /// Each line becomes the value of a record. With --key-separator, the text before the first separator is the key, and
     /// empty lines are skipped. Records with the same key go to the same partition, which Kafka's Java client would also
-    /// choose. Windows line endings and a byte-order mark are not part of a record.
+    /// choose. Line endings and a byte-order mark are not part of a record, and UTF-16 is converted to UTF-8.
     ///
     /// A line that cannot be sent is reported with its number. The other lines are sent, and the exit status is 1.
     Produce(ProduceArgs),

@@ -157,3 +157,37 @@ async fn a_copy_stops_at_a_record_that_the_broker_rejects() -> Result<()> {
     assert_eq!(cluster.shell.output("consume t", b"")?, "a\n");
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn input_that_means_something_else_is_converted_or_gets_a_message() -> Result<()> {
+    let cluster = Cluster::new(1, "")?;
+    let wide: Vec<u8> = "\u{feff}a\r\nb\r\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
+    let json = br#"{"headers":[],"key":null,"offset":0,"partition":0,"timestamp":1,"value":"\\xff"}"#;
+    let cases: [(&str, &[u8], &str, &str); 6] = [
+        ("-k A17", b"xA17y\n", "For a fixed key, as in kcat, use --key", "x=y;"),
+        ("-k :", b"x:y\n", "1 record sent", "x=y;"),
+        ("--key A17", b"xA17y\n", "1 record sent", "A17=xA17y;"),
+        ("--acks all", &wide, "The input is UTF-16", "=a;=b;"),
+        ("--acks all", b"a\rb\r", "lines end in CR alone", "=a;=b;"),
+        ("--format lossless", json, "line 1: this looks like `consume --format json`", ""),
+    ];
+    for (number, (flags, input, message, stored)) in cases.into_iter().enumerate() {
+        cluster.expect(&format!("topics create t{number} --partitions 1"), "").await?;
+        let said =
+            String::from_utf8(cluster.shell.run(&format!("produce t{number} {flags}"), input)?.stderr)?;
+        assert!(said.contains(message), "{flags}: {said}");
+        assert_eq!(cluster.shell.output(&format!("consume t{number} --template %k=%s;"), b"")?, stored);
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_partition_that_ends_before_the_wanted_offset_is_named() -> Result<()> {
+    let cluster = Cluster::new(1, "")?;
+    cluster.expect("topics create t --partitions 1", "").await?;
+    cluster.shell.output("produce t", b"a\nb\n")?;
+    assert_eq!(cluster.shell.run("consume t --before-offset 2", b"")?.stderr, b"");
+    let said = String::from_utf8(cluster.shell.run("consume t --before-offset 3", b"")?.stderr)?;
+    assert_eq!(said, "Not all offsets before 3 can be read. The records end in t-0 at 2.\n");
+    Ok(())
+}

@@ -282,7 +282,7 @@ async fn offsets_are_committed_after_a_burst_has_filled_the_disk() -> Result<()>
 
 /// A member of the group "new", which uses the consumer protocol. It reads no records, and so gives up revoked
 /// partitions at once.
-struct Member {
+pub struct Member {
     id: &'static str,
     /// The epoch from the coordinator's last response; 0 when it has to join.
     epoch: i32,
@@ -296,7 +296,7 @@ fn text(text: &'static str) -> StrBytes {
 }
 
 impl Member {
-    async fn new(broker: &Server, id: &'static str) -> Result<Member> {
+    pub async fn new(broker: &Server, id: &'static str) -> Result<Member> {
         Ok(Member { id, epoch: 0, assignment: Vec::new(), connection: connection(broker).await? })
     }
 
@@ -308,7 +308,7 @@ impl Member {
 
     /// Sends a full heartbeat, as clients do after a lost response: only then the coordinator sends the assignment
     /// again. Applies the response, and returns its error code. Retries while the group is being loaded.
-    async fn heartbeat(&mut self) -> Result<i16> {
+    pub async fn heartbeat(&mut self) -> Result<i16> {
         let request = ConsumerGroupHeartbeatRequest::default()
             .with_group_id(GroupId(text("new")))
             .with_member_id(text(self.id))
@@ -357,7 +357,7 @@ impl Member {
         Ok(topic.partitions.first().context("a response without the partition")?.error_code)
     }
 
-    fn partitions(&self) -> impl Iterator<Item = i32> {
+    pub fn partitions(&self) -> impl Iterator<Item = i32> {
         self.assignment.iter().flat_map(|topic| topic.partitions.iter().copied())
     }
 }

@@ -34,6 +34,49 @@ fn faults_for_the_operator(cluster: &Cluster, asked: u16) -> Result<Vec<Fault>> 
     Ok(BrokerFacts { id: PATIENT.into(), is_down, has_answered: answer.is_some(), condition }.faults())
 }
 
+/// The figures of `cluster status` and `topics list` are those of the page. Returns the kinds of its problems.
+fn compare_figures(cluster: &Cluster, asked: u16) -> Result<Vec<String>> {
+    let shell = Shell { server: cluster.running[&asked].bootstrap.clone() };
+    let json =
+        |line: &str| anyhow::Ok(serde_json::from_slice::<Value>(&shell.command(line).output()?.stdout)?);
+    let (health, status) = (json("cluster health --json")?, json("cluster status --json")?);
+    let page = get(cluster, asked, "/v1/status")?;
+    ensure!(page["problems"] == health["problems"], "page: {}, health: {health}", page["problems"]);
+
+    let counts = &page["cluster"]["partitions"];
+    for (list, count) in [
+        ("offline", &counts["offline"]),
+        ("under_replicated", &counts["underReplicated"]),
+        ("below_min_isr", &counts["underMinIsr"]),
+        ("unknown", &page["unknownPartitions"]),
+    ] {
+        ensure!(
+            *count == json!(status[list].as_array().map(Vec::len)),
+            "{list}: {count} on the page, {status}"
+        );
+    }
+
+    let problems = page["problems"].as_array().context("problems")?;
+    for node in status["nodes"].as_array().context("nodes")? {
+        let kinds = texts(problems.iter().filter(|it| it["broker"] == node["node"]).map(|it| &it["kind"]));
+        let states = node["state"].as_str().context("state")?.split(',').filter(|state| *state != "ready");
+        ensure!(
+            states.map(|state| if state == "fenced" { "down" } else { state }).eq(kinds.clone()),
+            "{node}: {kinds:?}"
+        );
+        ensure!(node["leads"].is_null() == kinds.contains(&"silent"), "{node}");
+    }
+
+    for topic in json("topics list --json")?.as_array().context("topics")? {
+        let details =
+            get(cluster, asked, &format!("/v1/topic?name={}", topic["topic"].as_str().context("topic")?))?;
+        let is_well = |partition: &Value| partition["problem"].is_null() || partition["problem"] == "at-risk";
+        let all_are_well = details["partitions"].as_array().context("partitions")?.iter().all(is_well);
+        ensure!((topic["state"] == "ok") == all_are_well, "{topic}: {}", details["partitions"]);
+    }
+    Ok(texts(problems.iter().map(|problem| &problem["kind"])).into_iter().map(String::from).collect())
+}
+
 fn ask_in_each_way(cluster: &Cluster, asked: u16, fault: Option<Fault>) -> Result<()> {
     let expected = Vec::from_iter(fault.map(|fault| fault.describe(PATIENT.into())));
     let shell = Shell { server: cluster.running[&asked].bootstrap.clone() };
@@ -43,8 +86,7 @@ fn ask_in_each_way(cluster: &Cluster, asked: u16, fault: Option<Fault>) -> Resul
     ensure!(about_brokers(&health["problems"]) == expected, "health: {health}");
     ensure!(output.status.code() == Some(i32::from(fault.is_some())), "health: {output:?}");
 
-    let page = get(cluster, asked, "/v1/status")?;
-    ensure!(page["problems"] == health["problems"], "page: {}, health: {health}", page["problems"]);
+    compare_figures(cluster, asked)?;
 
     let status: Value = serde_json::from_str(&shell.output("cluster status --json", b"")?)?;
     let mut problems = texts(status["problems"].as_array().context("problems")?);
@@ -132,17 +174,34 @@ async fn a_lost_majority_is_named_by_command_and_page() -> Result<()> {
     cluster.kill(controller);
 
     let check = async || {
-        let health: Value =
-            serde_json::from_slice(&cluster.shell.command("cluster health --json").output()?.stdout)?;
-        let page = get(&cluster, survivor, "/v1/status")?;
-        ensure!(page["problems"] == health["problems"], "page: {}, health: {health}", page["problems"]);
-        ensure!(
-            about_brokers(&health["problems"]).len() == 2 && health.to_string().contains("no-controller"),
-            "{health}"
-        );
+        let kinds = compare_figures(&cluster, survivor)?;
+        let has = |kind: &str| kinds.iter().any(|found| found == kind);
+        ensure!(["down", "silent", "no-controller", "unknown"].into_iter().all(has), "{kinds:?}");
         Ok(())
     };
     eventually(check).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn three_brokers_are_healthy_with_three_voters_or_as_many_as_were_chosen() -> Result<()> {
+    // The third broker gets its vote only together with the second.
+    let mut cluster = Cluster::new(2, "")?;
+    cluster.running.remove(&2).context("broker 2")?.stop()?;
+    cluster.start(3)?;
+    let check = async || {
+        let kinds = compare_figures(&cluster, 3)?;
+        ensure!(kinds == ["down", "too-few-voters"], "{kinds:?}");
+        Ok(())
+    };
+    eventually(check).await?;
+    cluster.expect("cluster status", "the metadata quorum has 1 of 3 voters").await?;
+
+    cluster.start(2)?;
+    cluster.shell.output("cluster health --wait 1m", b"")?;
+    assert_eq!(cluster.shell.output("cluster status", b"")?.matches(" voter ").count(), 2);
+
+    cluster.expect("cluster remove-voter 3", "").await?;
+    cluster.shell.output("cluster health --wait 1m", b"").map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]

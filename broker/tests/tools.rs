@@ -2,6 +2,7 @@
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
+use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -9,8 +10,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use chronik_client::compression::Codec;
-use chronik_client::{CommittedOffset, batches};
+use chronik_client::{CommittedOffset, NewTopic, batches};
 use chronik_rig::server::Server;
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
 use crate::common::TIMEOUT;
@@ -31,7 +33,7 @@ impl Shell {
     }
 
     /// The result of a command, whose arguments are separated by spaces.
-    fn run(&self, line: &str, input: &[u8]) -> Result<Output> {
+    pub fn run(&self, line: &str, input: &[u8]) -> Result<Output> {
         let mut command = self.command(line);
         let mut child =
             command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
@@ -450,5 +452,109 @@ fn help_pages_end_with_examples_that_parse() -> Result<()> {
         let refusal = shell.refusal(line, b"")?;
         ensure!(refusal.contains("cannot connect to 127.0.0.1:1"), "{line}: {refusal}");
     }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_deletion_acts_on_the_cluster_of_the_file_and_names_it() -> Result<()> {
+    let (staging, other) = (Cluster::new(1, "")?, Cluster::new(1, "")?);
+    let file = staging.dir(1).join("staging.properties");
+    std::fs::write(&file, format!("\u{feff}bootstrap.servers = {}\r\n", staging.shell.server))?;
+    let line = format!("topics delete orders --command-config {}", file.display());
+
+    // The environment comes before the file.
+    for (cluster, in_environment) in [(&staging, None), (&other, Some(&other.shell.server))] {
+        cluster.expect("topics create orders", "").await?;
+        let mut command = other.shell.command(&line);
+        command
+            .env_remove("CHRONIK_BOOTSTRAP")
+            .envs(in_environment.map(|servers| ("CHRONIK_BOOTSTRAP", servers)));
+        let output = command.output()?;
+
+        let id = cluster.client().await?.members().await?.cluster_id;
+        assert_eq!(
+            String::from_utf8(output.stderr)?,
+            format!("Using cluster {id} ({}).\n", cluster.running[&1].bootstrap)
+        );
+        assert_eq!(output.stdout, b"Deleted orders.\n");
+        cluster.expect("topics list", "No topics yet").await?;
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_control_character_of_a_name_reaches_the_terminal() -> Result<()> {
+    const NAME: &str = "x\x1b[2J\u{9b}\u{202e}\nforged";
+    let cluster = Cluster::new(1, "")?;
+    cluster.expect("topics create t --partitions 1", "").await?;
+    cluster.expect(&format!("groups reset-offsets {NAME} --topic t --to-earliest"), "").await?;
+    Producer::connect(&cluster.running[&1], NAME)?.init(60_000)?;
+
+    let describe = |what: &str| format!("{what} describe {NAME}");
+    for line in [
+        "groups list",
+        "groups list --json",
+        "transactions list",
+        &describe("groups"),
+        &describe("transactions"),
+    ] {
+        let output = cluster.expect(line, r"x\u001b[2J\u009b\u202e\nforged").await?;
+        assert!(
+            !output.contains(['\x1b', '\u{9b}', '\u{202e}']) && !output.contains("\nforged"),
+            "{line}: {output:?}"
+        );
+    }
+    let message = cluster.shell.refusal(&format!("groups describe other{NAME}"), b"")?;
+    assert!(message.contains(r"otherx\u001b[2J"), "{message:?}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn listings_leave_out_what_is_deleted_meanwhile() -> Result<()> {
+    let cluster = Cluster::new(1, "")?;
+    let names: Vec<String> = (0..40).map(|number| format!("t{number:02}")).collect();
+    let mut client = cluster.client().await?;
+    for name in ["kept"].into_iter().chain(names.iter().map(String::as_str)) {
+        let topic = NewTopic {
+            name: name.to_owned(),
+            partitions: Some(1),
+            replication_factor: None,
+            configs: Vec::new(),
+        };
+        client.create_topic(&topic).await?;
+    }
+
+    // Each tool has printed the first topic of its list when another one goes.
+    let tools = [
+        ("kafka-topics", "--describe"),
+        ("kafka-get-offsets", "--time -1"),
+        ("kafka-configs", "--describe --entity-type topics"),
+    ];
+    for ((tool, line), name) in tools.into_iter().zip(names.iter().rev()) {
+        let mut listing = cluster.shell.command(line).arg0(tool).stdout(Stdio::piped()).spawn()?;
+        let mut out = listing.stdout.take().context("stdout")?;
+        out.read_exact(&mut [0])?;
+        let pid = Pid::from_child(&listing);
+        kill_process(pid, Signal::STOP)?;
+        let deleted = client.delete_topic(name).await;
+        kill_process(pid, Signal::CONT)?;
+
+        deleted?;
+        out.read_to_end(&mut Vec::new())?;
+        ensure!(listing.wait()?.success(), "{tool}");
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_broker_that_hangs_is_named_and_breaks_no_deadline() -> Result<()> {
+    let hanging = std::net::TcpListener::bind("127.0.0.1:0")?;
+    let shell = Shell { server: hanging.local_addr()?.to_string() };
+    let output = shell.run("cluster health --wait 6s", b"")?;
+    assert_eq!(output.stdout, b"no answer within 6 s\n");
+    assert!(
+        String::from_utf8(output.stderr)?
+            .starts_with(&format!("Still trying: no answer from {}", shell.server))
+    );
     Ok(())
 }

@@ -189,8 +189,12 @@ impl BrokerFacts {
 #[derive(Clone, Debug, Default)]
 pub struct ClusterFacts {
     pub has_controller: bool,
+    /// `None` with brokers that do not tell it.
+    pub voters: Option<Voters>,
     pub brokers: Vec<BrokerFacts>,
     pub offline_partitions: usize,
+    /// Those that have a leader, and a [silent](BrokerFacts::is_silent) broker in their ISR.
+    pub unknown_partitions: usize,
     pub partitions_under_min_isr: usize,
     pub under_replicated_partitions: usize,
 }
@@ -199,7 +203,7 @@ pub struct ClusterFacts {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct Problem {
     /// Of a broker: `down`, `silent`, `disk-full`, `disk-stalled`, `outdated`, `fenced-partitions` or `drained`. Of the cluster:
-    /// `no-controller`, `offline`, `under-min-isr` or `under-replicated`.
+    /// `no-controller`, `too-few-voters`, `offline`, `unknown`, `under-min-isr` or `under-replicated`.
     pub kind: &'static str,
     /// Null for a problem of the cluster.
     pub broker: Option<i32>,
@@ -211,12 +215,15 @@ impl ClusterFacts {
     pub fn problems(&self) -> Vec<Problem> {
         let mut problems: Vec<Problem> = self.brokers.iter().flat_map(BrokerFacts::problems).collect();
 
-        if !self.has_controller {
+        if self.has_controller {
+            problems.extend(self.voters.and_then(Voters::problem));
+        } else {
             let message = "there is no active controller".to_string();
             problems.push(Problem { kind: "no-controller", broker: None, message });
         }
         for (kind, count, state) in [
             ("offline", self.offline_partitions, "offline"),
+            ("unknown", self.unknown_partitions, "in an unknown state"),
             ("under-min-isr", self.partitions_under_min_isr, "below min.insync.replicas"),
             ("under-replicated", self.under_replicated_partitions, "under-replicated"),
         ] {
@@ -254,12 +261,26 @@ mod tests {
     }
 
     #[test]
+    fn a_cluster_is_healthy_only_with_all_its_voters() {
+        let kinds = |confirmed| {
+            let voters = Some(Voters { confirmed, wanted: 3 });
+            let problems =
+                ClusterFacts { has_controller: true, voters, ..ClusterFacts::default() }.problems();
+            problems.iter().map(|problem| problem.kind).collect::<Vec<_>>()
+        };
+        assert_eq!([kinds(Some(1)), kinds(None)], [["too-few-voters"]; 2]);
+        assert!(kinds(Some(3)).is_empty() && kinds(Some(5)).is_empty());
+    }
+
+    #[test]
     fn the_problems_of_the_cluster_follow_those_of_its_brokers() {
         let down = BrokerFacts { id: 3, is_down: true, has_answered: false, condition: Condition::default() };
         let facts = ClusterFacts {
             has_controller: false,
+            voters: Some(Voters { confirmed: None, wanted: 3 }),
             brokers: vec![down],
             offline_partitions: 1,
+            unknown_partitions: 0,
             partitions_under_min_isr: 0,
             under_replicated_partitions: 2,
         };

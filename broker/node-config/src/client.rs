@@ -22,6 +22,8 @@ const TRUST_FILES: [&str; 2] = ["ssl.truststore.location", "ssl.ca.location"];
 
 #[derive(Clone, Debug, Default)]
 pub struct ClientConfig {
+    /// The servers that the properties name, separated by commas.
+    pub bootstrap: Option<String>,
     /// Whether the Kafka listener uses TLS.
     pub uses_tls: bool,
     /// An admin server may need it even if that listener does not, so an error counts only when it is used.
@@ -61,9 +63,11 @@ impl ClientConfig {
                 }
             };
 
+        // The second is librdkafka's other name for it.
+        let bootstrap = all.get("bootstrap.servers").or(all.get("metadata.broker.list")).cloned();
         match load(Settings::new(all, "")) {
             Err(why) if uses_tls => Err(why),
-            tls => Ok(ClientConfig { uses_tls, tls: Some(tls), login }),
+            tls => Ok(ClientConfig { bootstrap, uses_tls, tls: Some(tls), login }),
         }
     }
 

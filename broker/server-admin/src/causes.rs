@@ -1,6 +1,6 @@
 //! The problems of partitions, summed up by their cause. One broker that is down affects thousands of partitions.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use chronik_base_protocol::ids::BrokerId;
 use chronik_logic_data::metadata::{MetadataImage, PartitionImage, TopicImage};
@@ -12,19 +12,31 @@ use super::views::is_offline;
 /// The number of topics that a cause names.
 const NAMED_TOPICS_MAX: usize = 3;
 
+/// The brokers that count as running, but do not answer.
+pub type Silent = BTreeSet<BrokerId>;
+
 /// What is wrong with a partition, ordered from the worst.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Problem {
     Offline,
+    /// A silent broker is in its ISR.
+    Unknown,
     UnderMinIsr,
     UnderReplicated,
     AtRisk,
 }
 
 impl Problem {
-    pub fn of(image: &MetadataImage, topic: &TopicImage, partition: &PartitionImage) -> Option<Problem> {
+    pub fn of(
+        image: &MetadataImage,
+        silent: &Silent,
+        topic: &TopicImage,
+        partition: &PartitionImage,
+    ) -> Option<Problem> {
         if is_offline(image, partition) {
             Some(Problem::Offline)
+        } else if partition.isr.iter().any(|id| silent.contains(id)) {
+            Some(Problem::Unknown)
         } else if partition.isr.len() < topic.min_in_sync(partition) {
             Some(Problem::UnderMinIsr)
         } else if partition.isr.len() < partition.original().len() {
@@ -37,6 +49,7 @@ impl Problem {
     pub fn name(self) -> &'static str {
         match self {
             Problem::Offline => "offline",
+            Problem::Unknown => "unknown",
             Problem::UnderMinIsr => "under-min-isr",
             Problem::UnderReplicated => "under-replicated",
             Problem::AtRisk => "at-risk",
@@ -48,7 +61,7 @@ impl Problem {
 #[derive(Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Cause {
-    /// The broker whose replicas are down or not in sync. Null for the partitions that lack none.
+    /// The broker whose replicas are down, silent or not in sync. Null for the partitions that lack none.
     broker_id: Option<i32>,
     /// The numbers of partitions by their problem, the worst first.
     effects: Vec<Effect>,
@@ -79,13 +92,16 @@ impl<'a> Causes<'a> {
     pub fn add(
         &mut self,
         image: &MetadataImage,
+        silent: &Silent,
         topic: &'a TopicImage,
         partition: &PartitionImage,
         problem: Problem,
     ) {
         // The last replica stays in the ISR when its broker is fenced.
         let is_missing = |id: &BrokerId| {
-            !partition.isr.contains(id) || image.broker(*id).is_none_or(|broker| broker.fenced)
+            !partition.isr.contains(id)
+                || silent.contains(id)
+                || image.broker(*id).is_none_or(|broker| broker.fenced)
         };
 
         let mut lacks_none = true;

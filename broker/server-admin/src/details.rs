@@ -22,8 +22,8 @@ use chronik_server_kafka::monitoring::{group_details, lag, progress};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::causes::Problem;
-use super::status::{PartitionStatus, TopicStatus, describe, reports};
+use super::causes::{Problem, Silent};
+use super::status::{PartitionStatus, TopicStatus, describe, reports, silent_brokers};
 use super::{Admin, Failure, query};
 
 #[derive(Deserialize)]
@@ -53,6 +53,8 @@ pub struct TopicDetails {
     groups: Vec<GroupReport>,
     /// How many others there are.
     more_groups: usize,
+    /// The brokers that count as running, but do not answer. Their groups are missing.
+    silent_brokers: Vec<i32>,
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -81,14 +83,16 @@ pub async fn topic(State(admin): State<Arc<Admin>>, uri: Uri) -> Result<Json<Top
     let topic = image.topic(&parameters.name).ok_or_else(|| Failure::no_topic(&parameters.name))?;
 
     let filter = Filter::Topic(parameters.name.clone());
-    let (partitions, reports) =
-        tokio::join!(partitions(broker, &image, topic, parameters.page_index()), reports(broker, &filter));
+    let reports = reports(broker, &filter).await;
+    let silent = silent_brokers(&image, &reports);
+    let partitions = partitions(broker, &image, &silent, topic, parameters.page_index()).await;
 
     Ok(Json(TopicDetails {
         summary: TopicStatus::of(&image, topic),
         profile: profile(&image, topic),
         settings: settings(&image, topic),
         partitions,
+        silent_brokers: silent.iter().map(|id| id.0).collect(),
         more_groups: reports.iter().map(|report| report.more_groups).sum(),
         groups: reports.into_iter().flat_map(|report| report.groups).collect(),
     }))
@@ -118,18 +122,21 @@ fn settings(image: &MetadataImage, topic: &TopicImage) -> Vec<Setting> {
 async fn partitions(
     broker: &Broker,
     image: &MetadataImage,
+    silent: &Silent,
     topic: &TopicImage,
     page: usize,
 ) -> Vec<TopicPartition> {
     let mut all: Vec<_> = (0..)
         .zip(&topic.partitions)
-        .map(|(index, p)| (topic, index, p, Problem::of(image, topic, p)))
+        .map(|(index, p)| (topic, index, p, Problem::of(image, silent, topic, p)))
         .collect();
     all.sort_by_key(|(.., problem)| (problem.is_none(), *problem));
     let page = all.chunks(PAGE_ROWS).nth(page).unwrap_or_default();
 
     let id = |partition: i32| TopicIdPartition { topic_id: topic.id, partition };
-    let online = page.iter().filter(|(.., problem)| *problem != Some(Problem::Offline));
+    let online = page
+        .iter()
+        .filter(|(.., p, problem)| *problem != Some(Problem::Offline) && !silent.contains(&p.leader));
     let leaders: Vec<_> = online.map(|(_, index, p, _)| (id(*index), p.leader)).collect();
     let ids = leaders.iter().map(|(id, _)| *id).collect();
     let (offsets, sizes) = tokio::join!(lag::offsets(broker, ids), progress::replica_sizes(broker, leaders));

@@ -21,7 +21,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::balance::advice;
-use super::causes::{Cause, Causes, Problem};
+use super::causes::{Cause, Causes, Problem, Silent};
 use super::{Admin, Cluster, Failure, query};
 
 /// The maximum length of each list of partitions.
@@ -35,6 +35,8 @@ pub struct Status {
     cluster: Cluster,
     /// Why the cluster is not healthy, as `chronik cluster health` lists it.
     problems: Vec<health::Problem>,
+    /// The partitions with a leader whose state is unknown, since a broker in their ISR does not answer.
+    unknown_partitions: usize,
     /// The voters that are known to have all committed metadata.
     caught_up_voters: Vec<i32>,
     /// All partitions that have a problem, summed up by its cause. The worst come first.
@@ -87,7 +89,7 @@ impl LinkSummary {
 pub(super) struct PartitionStatus {
     topic: String,
     partition: i32,
-    /// `offline`, `under-min-isr`, `under-replicated`, or in a cluster of several brokers `at-risk`.
+    /// `offline`, `unknown`, `under-min-isr`, `under-replicated`, or in a cluster of several brokers `at-risk`.
     problem: Option<&'static str>,
     leader: Option<i32>,
     /// The replicas; during a reassignment, the original ones.
@@ -142,10 +144,27 @@ pub(super) fn describe((topic, partition, p, problem): PartitionEntry<'_>) -> Pa
     }
 }
 
-fn partitions(image: &MetadataImage) -> impl Iterator<Item = PartitionEntry<'_>> {
+fn partitions<'a>(image: &'a MetadataImage, silent: &'a Silent) -> impl Iterator<Item = PartitionEntry<'a>> {
     image.topics().flat_map(move |topic| {
-        (0..).zip(&topic.partitions).map(move |(index, p)| (&**topic, index, p, Problem::of(image, topic, p)))
+        let entry = move |(index, p)| (&**topic, index, p, Problem::of(image, silent, topic, p));
+        (0..).zip(&topic.partitions).map(entry)
     })
+}
+
+fn broker_facts(image: &MetadataImage, reports: &[BrokerReport]) -> Vec<BrokerFacts> {
+    let facts = image.brokers().values().map(|broker| {
+        let report = reports.iter().find(|report| report.broker_id == broker.broker_id.0);
+        // Older versions tell no condition, and the oldest cannot be asked.
+        let has_answered = report.is_some() || image.feature_level() < SAFE_DEFAULTS_LEVEL;
+        let condition = report.and_then(|report| report.condition).unwrap_or(Condition::recorded(broker));
+        BrokerFacts::new(broker, has_answered.then_some(condition))
+    });
+    facts.collect()
+}
+
+pub(super) fn silent_brokers(image: &MetadataImage, reports: &[BrokerReport]) -> Silent {
+    let silent = broker_facts(image, reports).into_iter().filter(BrokerFacts::is_silent);
+    silent.map(|facts| BrokerId(facts.id)).collect()
 }
 
 fn problems(
@@ -153,20 +172,16 @@ fn problems(
     cluster: &Cluster,
     quorum: &Quorum,
     reports: &[BrokerReport],
+    unknown_partitions: usize,
 ) -> Vec<health::Problem> {
-    let brokers = image.brokers().values().map(|broker| {
-        let report = reports.iter().find(|report| report.broker_id == broker.broker_id.0);
-        // Older versions tell no condition, and the oldest cannot be asked.
-        let has_answered = report.is_some() || image.feature_level() < SAFE_DEFAULTS_LEVEL;
-        let condition = report.and_then(|report| report.condition).unwrap_or(Condition::recorded(broker));
-        BrokerFacts::new(broker, has_answered.then_some(condition))
-    });
     // Without a majority, nobody takes the place of a dead controller, and this broker still names it.
     let has_answered = |id: i32| !quorum.is_uncertain || reports.iter().any(|report| report.broker_id == id);
     let facts = ClusterFacts {
         has_controller: cluster.controller_id.is_some_and(has_answered),
-        brokers: brokers.collect(),
+        voters: Some(quorum.size(image)),
+        brokers: broker_facts(image, reports),
         offline_partitions: cluster.partitions.offline,
+        unknown_partitions,
         partitions_under_min_isr: cluster.partitions.under_min_isr,
         under_replicated_partitions: cluster.partitions.under_replicated,
     };
@@ -203,20 +218,25 @@ pub async fn status(State(admin): State<Arc<Admin>>, uri: Uri) -> Result<Json<St
     let image = broker.metadata.image();
     let cluster = Cluster::of(broker);
 
-    let mut attention: Vec<_> = partitions(&image).filter(|(.., problem)| problem.is_some()).collect();
+    let silent = silent_brokers(&image, &reports);
+    let mut attention: Vec<_> =
+        partitions(&image, &silent).filter(|(.., problem)| problem.is_some()).collect();
     attention.sort_by_key(|(topic, .., problem)| (*problem, topic.is_internal));
     let mut causes = Causes::default();
     for &(topic, _, partition, problem) in &attention {
         if let Some(problem) = problem {
-            causes.add(&image, topic, partition, problem);
+            causes.add(&image, &silent, topic, partition, problem);
         }
     }
 
-    let moves = partitions(&image).filter(|(_, _, p, _)| p.reassignment.is_some());
+    let unknown_partitions =
+        attention.iter().filter(|(.., problem)| *problem == Some(Problem::Unknown)).count();
+    let moves = partitions(&image, &silent).filter(|(_, _, p, _)| p.reassignment.is_some());
     let topics = || image.topics().filter(|topic| filter.has_topic(&topic.name));
     let status = Status {
         broker_id: broker.config.broker_id.0,
-        problems: problems(&image, &cluster, &quorum, &reports),
+        problems: problems(&image, &cluster, &quorum, &reports, unknown_partitions),
+        unknown_partitions,
         cluster,
         caught_up_voters: ids(&quorum.caught_up),
         causes: causes.worst_first(),

@@ -319,7 +319,7 @@ impl BenchArgs {
         let plan = runtime.block_on(plan::prepare(client, topic, identities))?;
         let (outcome, end_to_end) = self.produce_and_consume(runtime, &plan, load)?;
 
-        let mut report = Report::new("broker", &self.server.bootstrap, &plan, load, &outcome);
+        let mut report = Report::new("broker", &self.server.addresses(), &plan, load, &outcome);
         report.end_to_end = end_to_end;
         report.idempotent = self.idempotent;
 

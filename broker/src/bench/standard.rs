@@ -80,7 +80,7 @@ impl StandardArgs {
             let config = self.server.config();
             let runtime = runtime()?;
             let outcome = Engine::new(plan, &part, Dialer::new(&config, &runtime)?)?.run(|_| {})?;
-            Ok((Report::new("broker", &self.server.bootstrap, plan, &part, &outcome), outcome))
+            Ok((Report::new("broker", &self.server.addresses(), plan, &part, &outcome), outcome))
         };
 
         let parts: Result<Vec<(Report, Outcome)>> = std::thread::scope(|scope| {

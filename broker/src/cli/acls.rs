@@ -12,7 +12,7 @@ use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
 use serde_json::json;
 
-use super::{Server, Table, count, note, runtime};
+use super::{Server, Table, count, escape, name_target, note, runtime};
 
 /// List, add and remove access rules (ACLs)
 #[derive(Debug, Args)]
@@ -216,7 +216,7 @@ pub fn run(args: AclsArgs) -> Result<()> {
         }
         _ => e,
     })?;
-    table(acls, args.json).list(args.json, "No ACLs.", &mut std::io::stdout().lock())
+    table(acls, args.json).list(args.json, "No ACLs.", &mut escape::stdout())
 }
 
 /// Returns the rules that were listed, added or removed.
@@ -241,6 +241,7 @@ async fn execute(args: &AclsArgs) -> Result<BTreeSet<Acl>> {
 
             let filters = rules.exact_filters()?;
             let mut client = args.server.connect_with_retries().await?;
+            name_target(&mut client).await?;
             if *dry_run {
                 return select(&filters, &mut client).await;
             }

@@ -11,7 +11,7 @@ pub(super) mod progress;
 pub(super) mod reassignments;
 mod rebalance;
 mod recopy;
-mod status;
+pub(super) mod status;
 mod verify;
 
 use std::io::Write;
@@ -24,7 +24,7 @@ use maintenance::MaintenanceArgs;
 use members::{MemberArgs, Role};
 use plan::MoveOptions;
 
-use super::{DeferredErrorWriter, Server, runtime};
+use super::{DeferredErrorWriter, Server, escape, name_target, runtime};
 
 /// Show the state of a cluster, reassign replicas, and take brokers out of service
 #[derive(Debug, Args)]
@@ -95,7 +95,7 @@ enum Command {
 /// With a message for the user. Errors of the server have Kafka's names.
 pub fn run(args: ClusterArgs) -> Result<()> {
     runtime()?.block_on(async {
-        let mut out = DeferredErrorWriter::new(std::io::stdout().lock());
+        let mut out = DeferredErrorWriter::new(escape::stdout());
         execute(&args.server, args.command, &mut out).await?;
         Ok(out.finish()?)
     })
@@ -103,12 +103,16 @@ pub fn run(args: ClusterArgs) -> Result<()> {
 
 async fn execute(server: &Server, command: Command, out: &mut impl Write) -> Result<()> {
     let connect = async || server.connect_with_retries().await;
+    let connect_to_delete = async || {
+        let mut client = connect().await?;
+        name_target(&mut client).await.map(|()| client)
+    };
     match command {
         Command::Status { json, admin } => status::run(connect().await?, &admin, json, out).await,
         Command::Health(args) => health::run(server, &args, out).await,
         Command::Verify(args) => verify::run(&mut connect().await?, &args, out).await,
-        Command::Recopy(args) => recopy::run(connect().await?, &args, out).await,
-        Command::GiveUp(args) => give_up::run(connect().await?, &args, out).await,
+        Command::Recopy(args) => recopy::run(connect_to_delete().await?, &args, out).await,
+        Command::GiveUp(args) => give_up::run(connect_to_delete().await?, &args, out).await,
         Command::Replicate { replication_factor, options } => {
             plan::replicate(&mut connect().await?, replication_factor.into(), &options, out).await
         }
@@ -120,7 +124,7 @@ async fn execute(server: &Server, command: Command, out: &mut impl Write) -> Res
         Command::Decommission(args) => {
             maintenance::run(connect().await?, Operation::Decommission, &args, out).await
         }
-        Command::Unregister(args) => members::unregister(&mut connect().await?, &args, out).await,
+        Command::Unregister(args) => members::unregister(&mut connect_to_delete().await?, &args, out).await,
         Command::AddVoter(args) => members::set_voter(&mut connect().await?, &args, Role::Voter, out).await,
         Command::RemoveVoter(args) => {
             members::set_voter(&mut connect().await?, &args, Role::Observer, out).await

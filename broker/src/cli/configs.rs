@@ -8,7 +8,7 @@ use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
 use super::topics::source;
-use super::{Server, Table, key_value, runtime};
+use super::{Server, Table, escape, key_value, runtime};
 
 /// Show and alter settings
 #[derive(Debug, Args)]
@@ -98,16 +98,18 @@ fn has_log_levels(resource: &dyn Configurable) -> bool {
 pub fn run(args: ConfigsArgs) -> Result<()> {
     runtime()?.block_on(async {
         let mut client = args.server.connect_with_retries().await?;
-        let mut out = std::io::stdout().lock();
+        let mut out = escape::stdout();
 
         match args.command {
             Command::Describe { of, names, all, json } => {
+                let hint =
+                    if of.cluster { "; use --broker ID to see the value that is in effect" } else { "" };
                 let resource = of.resource();
                 let mut settings = client.config_details(&resource, &names).await?;
                 let is_missing =
                     |name: &&String| !settings.iter().any(|setting| setting.entry.name == **name);
                 if let Some(name) = names.iter().find(is_missing) {
-                    bail!("{resource} has no setting {name}");
+                    bail!("{resource} has no setting {name}{hint}");
                 }
                 if names.is_empty() {
                     settings = selected(&resource, settings, all);

@@ -3,7 +3,7 @@
 use clap::Command;
 
 /// Each command, and the arguments of its examples.
-const EXAMPLES: [(&str, &[&str]); 22] = [
+const EXAMPLES: [(&str, &[&str]); 25] = [
     ("broker", &["--data-dir /var/lib/chronik --listen 127.0.0.1:9092"]),
     ("dev-cluster", &["--brokers 3"]),
     ("topics list", &["--bootstrap kafka:9092"]),
@@ -21,13 +21,20 @@ const EXAMPLES: [(&str, &[&str]); 22] = [
         &[
             "orders --offset -10",
             "orders payments --group audit --follow --format json",
+            r"orders --template '%k %s\n'",
             "orders --format lossless > orders.jsonl",
         ],
     ),
     ("groups list", &["--json"]),
     ("groups describe", &["billing"]),
-    ("groups reset-offsets", &["billing --topic orders --to-earliest --dry-run"]),
-    ("configs describe", &["--topic orders --all", "--cluster min.insync.replicas"]),
+    (
+        "groups reset-offsets",
+        &["billing --topic orders --to-earliest --dry-run", "billing --from-file offsets.csv"],
+    ),
+    ("groups export-offsets", &["billing > offsets.csv"]),
+    ("groups delete-offsets", &["billing --topic orders"]),
+    ("tier backups", &["CLUSTER_ID --config broker.yaml --topic orders"]),
+    ("configs describe", &["--topic orders --all", "--broker 1 min.insync.replicas"]),
     ("configs alter", &["--cluster --config log.retention.ms=86400000"]),
     ("users set", &["alice --password-file alice.txt"]),
     (

@@ -1,21 +1,22 @@
-//! `chronik groups`: lists, describes and deletes consumer, share and streams groups, and resets their offsets.
+//! `chronik groups`: lists, describes and deletes consumer, share and streams groups, and manages their offsets.
 
 mod list;
+pub(super) mod offsets;
+pub(super) mod offsets_file;
 mod tasks;
 
 use std::collections::BTreeMap;
 use std::io::Write;
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Result, ensure};
 use chronik_client::{Client, CommittedOffset, Group, GroupEpochs, GroupMember, LastRebalance, Position};
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
 use super::cluster::progress::duration;
-use super::retry::{Optional, SHORT_RETRY_LIMIT};
-use super::{Server, Table, count, find_topic, note, offset_at_time, runtime, table, time};
+use super::{Server, escape, name_target, offsets_of, runtime, table};
 
-/// List, describe and delete consumer, share and streams groups, and reset their offsets
+/// List, describe and delete consumer, share and streams groups, and manage their offsets
 #[derive(Debug, Args)]
 #[command(mut_arg("bootstrap", |arg| arg.global(true)))]
 pub struct GroupsArgs {
@@ -63,51 +64,23 @@ enum Command {
         group: GroupArg,
     },
     /// Reset the offsets of a group without members
-    ResetOffsets(ResetArgs),
-}
-
-#[derive(Debug, Args)]
-struct ResetArgs {
-    #[command(flatten)]
-    group: GroupArg,
-    /// Topics or single partitions [default: all for which the group has offsets]
-    #[arg(long, short, value_name = "TOPIC[:PARTITION,...]")]
-    topic: Vec<String>,
-    #[command(flatten)]
-    to: ResetTarget,
-    /// Create the group as a share group if it does not exist yet
-    #[arg(long)]
-    share: bool,
-    /// Show the new offsets without setting them
-    #[arg(long)]
-    dry_run: bool,
-    /// Print JSON
-    #[arg(long)]
-    json: bool,
-}
-
-#[derive(Debug, Args)]
-#[group(required = true, multiple = false)]
-pub(super) struct ResetTarget {
-    /// Reset to the first available record
-    #[arg(long)]
-    to_earliest: bool,
-    /// Reset to the end of the log
-    #[arg(long)]
-    to_latest: bool,
-    /// Reset to this offset
-    #[arg(long, value_name = "OFFSET")]
-    to_offset: Option<i64>,
-    /// Reset to the first record at or after this time: a date, such as 2026-11-23 or 2026-11-23T15:04:05 (UTC), or
-    /// milliseconds since 1970
-    #[arg(long, value_name = "TIME", alias = "to-datetime", value_parser = time::parse)]
-    to_time: Option<i64>,
-    /// Reset to the first record that is at most this old, such as PT2H30M or 2h30m
-    #[arg(long, value_name = "DURATION", value_parser = time::parse_duration)]
-    by_duration: Option<i64>,
-    /// Move the offsets forward by this number of records, or backward if it is negative
-    #[arg(long, value_name = "RECORDS", allow_negative_numbers = true)]
-    shift_by: Option<i64>,
+    ResetOffsets(offsets::ResetArgs),
+    /// Print a group's offsets as CSV, for `reset-offsets --from-file`
+    ExportOffsets {
+        #[command(flatten)]
+        group: GroupArg,
+        /// Topics or single partitions [default: all]
+        #[arg(long, short, value_name = "TOPIC[:PARTITION,...]")]
+        topic: Vec<String>,
+    },
+    /// Delete a group's offsets in topics that it no longer reads
+    DeleteOffsets {
+        #[command(flatten)]
+        group: GroupArg,
+        /// Topics or single partitions
+        #[arg(long, short, value_name = "TOPIC[:PARTITION,...]", required = true)]
+        topic: Vec<String>,
+    },
 }
 
 /// Runs `chronik groups`. Must not be called inside an async runtime, since it creates its own.
@@ -117,7 +90,7 @@ pub(super) struct ResetTarget {
 pub fn run(args: GroupsArgs) -> Result<()> {
     runtime()?.block_on(async {
         let mut client = args.server.connect_with_retries().await?;
-        let mut out = std::io::stdout().lock();
+        let mut out = escape::stdout();
         match args.command {
             Command::List { json } => list::run(&mut client, json, &mut out).await,
             Command::Describe { group, json } => {
@@ -125,10 +98,20 @@ pub fn run(args: GroupsArgs) -> Result<()> {
             }
             Command::Delete { group } => {
                 let group = String::from(group);
+                name_target(&mut client).await?;
                 client.delete_group(&group).await?;
                 Ok(writeln!(out, "Deleted {group}.")?)
             }
-            Command::ResetOffsets(args) => reset(&mut client, args, &mut out).await,
+            Command::ResetOffsets(args) => offsets::reset(&mut client, args, &mut out).await,
+            Command::ExportOffsets { group, topic } => {
+                offsets::export(&mut client, &String::from(group), &topic, &mut out).await
+            }
+            Command::DeleteOffsets { group, topic } => {
+                name_target(&mut client).await?;
+                let group = existing_group(&mut client, &String::from(group)).await?;
+                let deleted = offsets::delete(&mut client, &group, &topic).await?;
+                Ok(writeln!(out, "Deleted the offsets of {} in {}.", group.id, partitions(&deleted))?)
+            }
         }
     })
 }
@@ -145,9 +128,14 @@ pub(super) struct Row {
     pub member: Option<usize>,
 }
 
-async fn describe(client: &mut Client, id: &str, json: bool, out: &mut impl Write) -> Result<()> {
+pub(super) async fn existing_group(client: &mut Client, id: &str) -> Result<Group> {
     let group = client.describe_group(id).await?;
     ensure!(group.state != "Dead", "there is no group {id}");
+    Ok(group)
+}
+
+async fn describe(client: &mut Client, id: &str, json: bool, out: &mut impl Write) -> Result<()> {
+    let group = existing_group(client, id).await?;
     let rows = progress(client, &group).await?;
     let last = client.last_rebalance(id).await?;
     let threads = match kind(&group) {
@@ -167,7 +155,7 @@ async fn describe(client: &mut Client, id: &str, json: bool, out: &mut impl Writ
 /// How far a group has read, by topic and partition.
 pub(super) async fn progress(client: &mut Client, group: &Group) -> Result<BTreeMap<(String, i32), Row>> {
     let mut rows: BTreeMap<(String, i32), Row> = BTreeMap::new();
-    for (at, share_lag) in offsets_of(client, group).await? {
+    for (at, share_lag) in stored_offsets(client, group).await? {
         rows.insert((at.topic, at.partition), Row { offset: Some(at.offset), share_lag, ..Row::default() });
     }
     for (number, member) in group.members.iter().enumerate() {
@@ -176,25 +164,21 @@ pub(super) async fn progress(client: &mut Client, group: &Group) -> Result<BTree
         }
     }
 
-    let mut optional = Optional::within(SHORT_RETRY_LIMIT);
-    for ((topic, partition), row) in &mut rows {
-        // Fails if the topic was deleted, or the partition is offline.
-        row.end = optional
-            .get(client, async |client| client.list_offset(topic, *partition, Position::Latest).await)
-            .await;
-    }
-
+    // A partition has no end if its topic was deleted, or if it is offline.
+    let ends = offsets_of(client, rows.keys().cloned(), Position::Latest).await;
     // Without a committed offset, the start of the log tells how much there is to read at most.
-    for ((topic, partition), row) in &mut rows {
-        if row.offset.is_none() && row.end.is_some() && !is_share_group(group) {
-            row.start = client.list_offset(topic, *partition, Position::Earliest).await.ok();
-        }
+    let uncommitted = ends.keys().filter(|at| rows[*at].offset.is_none() && !is_share_group(group));
+    let starts = offsets_of(client, uncommitted.cloned(), Position::Earliest).await;
+
+    for (at, row) in &mut rows {
+        row.end = ends.get(at).copied();
+        row.start = starts.get(at).copied();
     }
     Ok(rows)
 }
 
 /// A group's offsets, and the lags if it is a share group.
-async fn offsets_of(client: &mut Client, group: &Group) -> Result<Vec<(CommittedOffset, Option<i64>)>> {
+async fn stored_offsets(client: &mut Client, group: &Group) -> Result<Vec<(CommittedOffset, Option<i64>)>> {
     Ok(if is_share_group(group) {
         client.share_offsets(&group.id).await?.into_iter().map(|share| (share.start, share.lag)).collect()
     } else {
@@ -278,10 +262,10 @@ fn show(
     last: Option<&LastRebalance>,
     out: &mut impl Write,
 ) -> Result<()> {
-    writeln!(out, "Group     {}", group.id)?;
-    writeln!(out, "Type      {}", kind(group))?;
+    writeln!(out, "Group     {}", escape::one_line(&group.id))?;
+    writeln!(out, "Type      {}", escape::one_line(kind(group)))?;
     writeln!(out, "State     {}", group.state)?;
-    writeln!(out, "Assignor  {}", or_dash(group.protocol.clone()))?;
+    writeln!(out, "Assignor  {}", or_dash(escape::one_line(&group.protocol).into_owned()))?;
     let has_members = !group.members.is_empty();
     if let Some(GroupEpochs { group, assignment }) = group.epochs {
         let behind = if assignment < group && has_members {
@@ -293,6 +277,7 @@ fn show(
     }
     writeln!(out, "Members   {}", group.members.len())?;
     if let Some(LastRebalance { age_ms, cause }) = last {
+        let cause = escape::one_line(cause);
         writeln!(out, "\nLast rebalance, {} ago: {cause}", duration(age_ms.unsigned_abs() / 1000))?;
     }
 
@@ -399,122 +384,6 @@ pub(super) fn or_dash(text: String) -> String {
     if text.is_empty() { "-".to_owned() } else { text }
 }
 
-async fn reset(client: &mut Client, args: ResetArgs, out: &mut impl Write) -> Result<()> {
-    let group = &String::from(args.group);
-    let described = client.describe_group(group).await?;
-    let (before, offsets): (Vec<Option<i64>>, Vec<CommittedOffset>) =
-        plan_reset(client, &described, &args.topic, &args.to).await?.into_iter().unzip();
-    let rows = offsets
-        .iter()
-        .zip(before)
-        .map(|(at, before)| [at.topic.clone().into(), at.partition.into(), before.into(), at.offset.into()]);
-
-    let members = described.members.len();
-    let active = format!("group {group} has {}; stop them first", count(members, "active member"));
-    if !args.dry_run {
-        ensure!(members == 0, "{active}");
-        if args.share || is_share_group(&described) {
-            client.set_share_offsets(group, &offsets).await?;
-        } else {
-            client.commit(group, &offsets).await?;
-        }
-    }
-
-    Table::new(["TOPIC", "PARTITION", "BEFORE", "NOW"], rows).list(args.json, "", out)?;
-    if args.dry_run && !args.json {
-        writeln!(out, "\nNo offsets were changed (--dry-run).")?;
-    }
-    if args.dry_run && members > 0 {
-        note(format_args!("Without --dry-run, this fails: {active}."));
-    }
-    Ok(())
-}
-
-/// The old and the new offset of each selected partition. Without `topics`, those are all for which the group has offsets.
-pub(super) async fn plan_reset(
-    client: &mut Client,
-    group: &Group,
-    topics: &[String],
-    to: &ResetTarget,
-) -> Result<Vec<(Option<i64>, CommittedOffset)>> {
-    let before: BTreeMap<(String, i32), i64> = offsets_of(client, group)
-        .await?
-        .into_iter()
-        .map(|(at, _)| ((at.topic, at.partition), at.offset))
-        .collect();
-
-    let mut partitions: Vec<(String, i32)> = Vec::new();
-    for list in topics {
-        for (topic, partition) in selections(list)? {
-            let indices = match partition {
-                Some(index) => vec![index],
-                None => find_topic(client, topic).await?.partitions.iter().map(|p| p.index).collect(),
-            };
-            partitions.extend(indices.into_iter().map(|index| (topic.to_owned(), index)));
-        }
-    }
-    if topics.is_empty() {
-        partitions.extend(before.keys().cloned());
-    }
-    ensure!(!partitions.is_empty(), "group {} has no offsets yet; select topics with --topic", group.id);
-
-    let mut planned = Vec::new();
-    for at in partitions {
-        let known = before.get(&at).copied();
-        let offset = target(client, &at, known, to).await?;
-        planned.push((known, CommittedOffset { topic: at.0, partition: at.1, offset }));
-    }
-    Ok(planned)
-}
-
-/// The topics and partitions in a list such as `a,b:0,1`: all of a, and two partitions of b. Like Kafka's tools, takes a
-/// number after a partition for another one of the same topic.
-fn selections(list: &str) -> Result<Vec<(&str, Option<i32>)>> {
-    let mut of = None;
-    let items = list.split(',').map(|item| match (item.rsplit_once(':'), of) {
-        (Some((topic, partition)), _) => {
-            of = Some(topic);
-            let Ok(partition) = partition.parse() else { bail!("{item:?} is not TOPIC or TOPIC:PARTITION") };
-            Ok((topic, Some(partition)))
-        }
-        (None, Some(topic)) if item.parse::<i32>().is_ok() => Ok((topic, item.parse().ok())),
-        (None, _) => {
-            of = None;
-            Ok((item, None))
-        }
-    });
-    items.collect()
-}
-
-/// The new offset of a partition, limited to the range of its log.
-async fn target(
-    client: &mut Client,
-    at: &(String, i32),
-    known: Option<i64>,
-    to: &ResetTarget,
-) -> Result<i64> {
-    let topic = at.0.as_str();
-    let partition = at.1;
-    let first = client.list_offset(topic, partition, Position::Earliest).await?;
-    let end = client.list_offset(topic, partition, Position::Latest).await?;
-
-    let offset = if to.to_earliest {
-        first
-    } else if let Some(offset) = to.to_offset {
-        offset
-    } else if let Some(time) = to.to_time.or(to.by_duration) {
-        offset_at_time(client, topic, partition, time).await?.unwrap_or(end)
-    } else if let Some(by) = to.shift_by {
-        let Some(known) = known else {
-            bail!("{topic}-{partition} has no committed offset that can be shifted")
-        };
-        known.saturating_add(by)
-    } else {
-        end
-    };
-    Ok(offset.clamp(first, end))
-}
-
 #[cfg(test)]
 mod tests {
     use chronik_client::MemberProgress;
@@ -595,17 +464,6 @@ mod tests {
         assert!(shown(&group, &rows).ends_with("t      0          -       9    <=7  m-1     10.0.0.1\n"));
         let partition = &as_json(&group, &rows, None)["partitions"][0];
         assert_eq!((&partition["lag"], &partition["uncommitted_records"]), (&Value::Null, &json!(7)));
-    }
-
-    #[test]
-    fn topics_and_partitions_are_selected_as_in_kafka() {
-        let of = |list| selections(list).ok();
-        assert_eq!(of("a"), Some(vec![("a", None)]));
-        assert_eq!(
-            of("a,b:0,1,c,2"),
-            Some(vec![("a", None), ("b", Some(0)), ("b", Some(1)), ("c", None), ("2", None)])
-        );
-        assert_eq!(of("a:x"), None);
     }
 
     #[test]

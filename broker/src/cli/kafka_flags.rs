@@ -28,7 +28,7 @@ const ENTITY_TIP: &str = "select the entity with `--topic NAME`, `--broker ID`, 
                           `--client-metrics NAME` or `--cluster`";
 
 /// Flags that fail with a tip: the command, the flag with its value if it takes one, and the tip.
-const TIPS: [(&str, &str, &str); 31] = [
+const TIPS: [(&str, &str, &str); 32] = [
     ("", "-L", "`chronik topics list` lists the topics"),
     ("", "-P", "`chronik produce` writes records"),
     ("", "-C", "`chronik consume` prints records"),
@@ -48,6 +48,7 @@ const TIPS: [(&str, &str, &str); 31] = [
     ("groups", "--list", "`chronik groups list` is a command"),
     ("groups", "--describe", "`chronik groups describe GROUP` is a command"),
     ("groups", "--delete", "`chronik groups delete GROUP` is a command"),
+    ("groups", "--delete-offsets", "`chronik groups delete-offsets GROUP` is a command"),
     ("groups", "--reset-offsets", "`chronik groups reset-offsets GROUP` is a command"),
     ("produce", "-l", "pass the file as standard input: `chronik produce --topic TOPIC < FILE`"),
     ("produce", "-Z", "use `--null-marker ''`"),

@@ -19,7 +19,7 @@ use tokio::time::{Duration, Instant, sleep};
 
 use self::definition::Definition;
 use super::cluster::admin::{AdminServer, ClusterOptions};
-use super::{DeferredErrorWriter, runtime};
+use super::{DeferredErrorWriter, escape, name_target, runtime};
 
 /// How long a command waits until the cluster has first read the source's state.
 const FIRST_STATUS_TIMEOUT: Duration = Duration::from_secs(15);
@@ -195,7 +195,7 @@ fn is_settled(status: &LinkStatus) -> bool {
 /// # Errors
 /// With a message for the user.
 pub fn run(args: LinkArgs) -> Result<()> {
-    let mut out = DeferredErrorWriter::new(std::io::stdout().lock());
+    let mut out = DeferredErrorWriter::new(escape::stdout());
     runtime()?.block_on(execute(args.command, &mut out))?;
     Ok(out.finish()?)
 }
@@ -232,6 +232,7 @@ async fn execute(command: Command, out: &mut impl Write) -> Result<()> {
         }
         Command::Delete { delete_topics, link } => {
             let mut link = LinkClient::of(link).await?;
+            name_target(&mut link.admin.client).await?;
             link.delete(&format!("?topics={delete_topics}")).await?;
             Ok(writeln!(out, "Deleted link {}.", link.target.name)?)
         }

@@ -7,7 +7,7 @@ use chronik_client::{LogDir, ResponseError, readable};
 use clap::Args;
 use serde_json::{Value, json};
 
-use super::{Server, Table, count, is_refused, note, runtime};
+use super::{Server, Table, count, escape, is_refused, note, runtime};
 
 /// Show the disk space used by each partition
 #[derive(Debug, Args)]
@@ -36,7 +36,7 @@ pub fn run(args: LogDirsArgs) -> Result<()> {
         // Fails if one of the topics does not exist.
         let cluster = client.cluster((!topics.is_empty()).then_some(&topics)).await?;
 
-        let mut out = std::io::stdout().lock();
+        let mut out = escape::stdout();
         let mut listed = Vec::new();
         for id in cluster.brokers.keys() {
             let dirs = match client.log_dirs(*id).await {

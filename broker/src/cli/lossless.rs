@@ -43,9 +43,23 @@ impl Line {
             headers: record.headers.iter().map(header).collect(),
         }
     }
+
+    fn all_data(&self) -> impl Iterator<Item = &Data> {
+        let headers = self.headers.iter().flat_map(|(name, value)| [name].into_iter().chain(value));
+        self.key.iter().chain(&self.value).chain(headers)
+    }
 }
 
 impl Data {
+    /// Whether it is text with one of `\x80` to `\xff`.
+    fn has_escaped_byte(&self) -> bool {
+        let Data::Text(text) = self else { return false };
+        let is_escape = |bytes: &[u8]| {
+            matches!(bytes, [b'\\', b'x', b'8'..=b'9' | b'a'..=b'f', b'0'..=b'9' | b'a'..=b'f'])
+        };
+        text.as_bytes().windows(4).any(is_escape)
+    }
+
     fn of(bytes: &Bytes) -> Data {
         match str::from_utf8(bytes) {
             Ok(text) => Data::Text(text.to_owned()),
@@ -63,6 +77,11 @@ impl Data {
     }
 }
 
+/// Whether a line is a record with its position, as `chronik consume` prints it in JSON.
+pub fn is_printed_record(text: &[u8]) -> bool {
+    text.starts_with(b"{") && serde_json::from_slice::<Line>(text).is_ok_and(|line| line.offset.is_some())
+}
+
 /// The record of a line, and its partition if the line names one. Without a timestamp, the record gets `now_ms`.
 pub fn parse(text: &[u8], now_ms: i64) -> Result<(Option<i32>, Record), String> {
     // serde would also read an array, field by field.
@@ -72,6 +91,15 @@ pub fn parse(text: &[u8], now_ms: i64) -> Result<(Option<i32>, Record), String> 
     // The parser sees one line at a time, so its line number would mislead.
     let line: Line = serde_json::from_slice(text)
         .map_err(|e| e.to_string().replace(" at line 1 column ", " at column "))?;
+    // `--format json` has the same fields in another order, and writes a byte that is not UTF-8 as text.
+    let is_json_format = line.offset.is_some() && !text.trim_ascii_start().starts_with(br#"{"topic""#);
+    if is_json_format && line.all_data().any(Data::has_escaped_byte) {
+        return Err(
+            "this looks like `consume --format json`, whose escapes of bytes cannot be told from text. \
+                    Use `consume --format lossless`, or remove \"offset\" to send the text as it is"
+                .to_owned(),
+        );
+    }
 
     let nullable = |data: Option<Data>| data.map(Data::into_bytes).transpose();
     let headers = line.headers.into_iter().map(|(name, value)| Ok((name.into_bytes()?, nullable(value)?)));
@@ -114,6 +142,7 @@ mod tests {
             (r#"{"vlaue":"a"}"#, "unknown field `vlaue`"),
             (r#"{"value":{"a":1}}"#, "expected a string or"),
             (r#"{"value":{"base64":"?"}}"#, "invalid base64"),
+            (r#"{"offset":0,"topic":"t","value":"\\xff"}"#, "looks like `consume --format json`"),
             (r#"{"value":"a"#, "at column 11"),
         ] {
             let why = parse(line.as_bytes(), 0).unwrap_err();

@@ -10,6 +10,7 @@ pub mod cluster;
 pub mod configs;
 pub mod consume;
 pub mod dev_cluster;
+mod escape;
 pub mod examples;
 pub mod groups;
 pub mod install;
@@ -24,85 +25,26 @@ pub mod quorum;
 pub mod quotas;
 mod retry;
 pub mod segment;
+mod server;
 pub mod tier;
 pub mod topics;
 pub mod transactions;
 pub mod users;
 pub mod wal;
 
-use std::time::Duration;
+use std::collections::BTreeMap;
 
 use anyhow::{Context, Result};
 use chronik_client::{Client, ClientError, Position, Topic};
 use chronik_logic_controller::check_topic_name;
+use chronik_logic_data::link::status::some_of;
 pub use chronik_node_config::ClientConfig;
 use chronik_node_config::time;
-use clap::Args;
 
+use self::output::note_without_blocking;
 pub use self::output::{DeferredErrorWriter, Table, count, is_closed_pipe, note, table};
-
-/// The servers to connect to.
-#[derive(Debug, Clone, Args)]
-pub struct Server {
-    /// Kafka server to connect to first; separate several with commas
-    #[arg(long, short, value_name = "HOST:PORT", default_value = "127.0.0.1:9092", value_parser = with_ports)]
-    #[arg(env = "CHRONIK_BOOTSTRAP", aliases = ["bootstrap-server", "bootstrap-servers", "broker-list", "brokers"])]
-    pub bootstrap: String,
-    /// Client properties file with security.protocol, ssl.* and sasl.* keys, as for Kafka's tools
-    #[arg(long = "command-config", value_name = "FILE", global = true, value_parser = ClientConfig::read)]
-    #[arg(env = "CHRONIK_COMMAND_CONFIG", aliases = ["config", "producer.config", "consumer.config"])]
-    pub client_config: Option<ClientConfig>,
-}
-
-/// How long a tool waits for a response.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
-
-impl Server {
-    /// Connects a client that waits while brokers restart.
-    ///
-    /// # Errors
-    /// At once when no server responds.
-    pub async fn connect_with_retries(&self) -> Result<Client, ClientError> {
-        let mut client = self.connect().await?;
-        retry::enable(&mut client).await?;
-        Ok(client)
-    }
-
-    /// Connects a client that reports each failure, as a benchmark needs.
-    ///
-    /// # Errors
-    /// When no server responds.
-    pub async fn connect(&self) -> Result<Client, ClientError> {
-        let config = self.config();
-        let unusable = |why: String| ClientError::Connect {
-            address: self.bootstrap.clone(),
-            source: std::io::Error::other(why),
-        };
-        Client::connect_with(
-            &self.bootstrap,
-            RESPONSE_TIMEOUT,
-            config.transport(config.uses_tls).map_err(unusable)?,
-        )
-        .await
-    }
-
-    pub fn config(&self) -> ClientConfig {
-        self.client_config.clone().unwrap_or_default()
-    }
-}
-
-/// Completes servers as Kafka's tools accept them: without a port, without a host, or after the name of a listener.
-fn with_ports(servers: &str) -> Result<String, std::convert::Infallible> {
-    let with_port =
-        |server: &str| match server.split_once("://").map_or(server, |(_, address)| address).trim() {
-            port if port.strip_prefix(':').is_some_and(|port| port.parse::<u16>().is_ok()) => {
-                format!("localhost{port}")
-            }
-            host if host.is_empty() || host.contains(':') && !host.ends_with(']') => host.to_owned(),
-            host => format!("{host}:9092"),
-        };
-    Ok(servers.split(',').map(with_port).collect::<Vec<_>>().join(","))
-}
+pub use self::server::Server;
+use self::server::name_target;
 
 /// A single-threaded runtime, which is sufficient for these tools.
 ///
@@ -132,9 +74,27 @@ async fn offset_at_time(
     Ok((offset >= 0).then_some(offset))
 }
 
+/// A position in many partitions, without those whose leaders do not tell it within a few seconds.
+async fn offsets_of(
+    client: &mut Client,
+    partitions: impl IntoIterator<Item = (String, i32)>,
+    position: Position,
+) -> BTreeMap<(String, i32), i64> {
+    let listing = client.list_offsets(partitions, position, retry::SHORT_RETRY_LIMIT);
+    retry::explained("not all partitions have a leader that answers", listing).await
+}
+
 /// Whether the server returned this error code.
 fn is_refused(error: &ClientError, code: i16) -> bool {
     matches!(error, ClientError::Refused(refusal) if refusal.code == code)
+}
+
+/// `None` if the topic has been deleted since it was listed.
+fn unless_deleted<T>(result: Result<T, ClientError>) -> Result<Option<T>, ClientError> {
+    match result {
+        Err(error) if is_refused(&error, topics::NO_SUCH_TOPIC) => Ok(None),
+        result => result.map(Some),
+    }
 }
 
 /// Parses `NAME=VALUE`.
@@ -158,19 +118,5 @@ mod tests {
         assert_eq!(key_value("a=b=c"), pair("a", "b=c"));
         assert_eq!(key_value("a="), pair("a", ""));
         assert!(key_value("a").is_err() && key_value("=b").is_err());
-    }
-
-    #[test]
-    fn servers_without_a_port_get_kafkas() {
-        for (given, used) in [
-            ("localhost", "localhost:9092"),
-            ("a:1, b", "a:1,b:9092"),
-            ("[::1]", "[::1]:9092"),
-            ("[::1]:7", "[::1]:7"),
-            (":7", "localhost:7"),
-            ("PLAINTEXT://a:1,PLAINTEXT://:2", "a:1,localhost:2"),
-        ] {
-            assert_eq!(with_ports(given).unwrap(), used);
-        }
     }
 }

@@ -2,9 +2,16 @@
 
 use std::fmt::Display;
 use std::io::{self, ErrorKind, Write};
+use std::sync::mpsc;
+use std::time::Duration;
 
 use anyhow::Result;
 use serde_json::Value;
+
+use super::escape;
+
+/// How long [`note_without_blocking`] waits for standard error.
+const NOTE_LIMIT: Duration = Duration::from_millis(200);
 
 /// A list with named columns.
 #[derive(Debug)]
@@ -71,6 +78,9 @@ fn cell(value: &Value) -> String {
 /// # Errors
 /// When the output is closed.
 pub fn table(out: &mut impl Write, rows: Vec<Vec<String>>) -> Result<()> {
+    let escaped = |row: Vec<String>| row.iter().map(|cell| escape::one_line(cell).into_owned()).collect();
+    let rows: Vec<Vec<String>> = rows.into_iter().map(escaped).collect();
+
     let columns = rows.iter().map(Vec::len).max().unwrap_or(0);
     let width = |at: usize| rows.iter().filter_map(|row| row.get(at)).map(|cell| cell.chars().count()).max();
     let widths: Vec<usize> = (0..columns).map(|at| width(at).unwrap_or(0)).collect();
@@ -94,7 +104,21 @@ pub fn count(number: impl Display, noun: &str) -> String {
 
 /// Prints a message on standard error. A write error is ignored, so that the work continues.
 pub fn note(message: impl Display) {
-    let _ = writeln!(io::stderr(), "{message}");
+    let line = format!("{message}\n");
+    let _ = io::stderr().write_all(escape::lines(&line).as_bytes());
+}
+
+/// Like [`note`], for a command with work that must not wait. Standard error may be the same full pipe as its output.
+pub fn note_without_blocking(message: impl Display) {
+    let message = message.to_string();
+    let (done, is_done) = mpsc::channel();
+    let printing = std::thread::Builder::new().spawn(move || {
+        note(message);
+        let _ = done.send(());
+    });
+    if printing.is_ok() {
+        let _ = is_done.recv_timeout(NOTE_LIMIT);
+    }
 }
 
 /// The output of a command that must complete, even if nobody reads its messages any more. Writing never fails; the

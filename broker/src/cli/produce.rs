@@ -1,6 +1,7 @@
 //! `chronik produce`: writes lines from standard input to a topic.
 
 mod input;
+mod lines;
 
 use std::io::{self, IsTerminal};
 use std::time::Duration;
@@ -16,7 +17,7 @@ use clap::builder::{PossibleValuesParser, TypedValueParser};
 use tokio::sync::mpsc::Receiver;
 use tokio::time::{Instant, timeout};
 
-use self::input::Line;
+use self::lines::Line;
 use super::topics::NO_SUCH_TOPIC;
 use super::{Server, count, find_topic, is_refused, key_value, lossless, note, runtime};
 
@@ -31,6 +32,9 @@ pub struct ProduceArgs {
     /// Topic to produce to, instead of an argument
     #[arg(long, short, conflicts_with = "name")]
     topic: Option<String>,
+    /// The short form of --key-separator that kcat and rpk have for a fixed key
+    #[arg(short = 'k', hide = true, value_parser = unescape, conflicts_with_all = ["key_separator", "key", "whole"])]
+    short_separator: Option<String>,
     #[command(flatten)]
     options: ProduceOptions,
 }
@@ -45,8 +49,11 @@ pub(super) struct ProduceOptions {
     #[arg(long, value_enum)]
     pub format: Option<Format>,
     /// Text between key and value; \t is a tab, and \x1f the character with this hexadecimal code
-    #[arg(long, short, short_alias = 'K', value_name = "TEXT", value_parser = unescape)]
+    #[arg(long, short = 'K', value_name = "TEXT", value_parser = unescape)]
     pub key_separator: Option<String>,
+    /// Key of every record
+    #[arg(long, value_name = "TEXT", conflicts_with = "key_separator")]
+    pub key: Option<String>,
     /// Text that stands for null as a key or value; a null value deletes its key from a compacted topic
     #[arg(long, value_name = "TEXT")]
     pub null_marker: Option<String>,
@@ -131,7 +138,16 @@ fn unescape(text: &str) -> Result<String, std::convert::Infallible> {
 ///
 /// # Errors
 /// With a message for the user. Errors of the server have Kafka's names.
-pub fn run(args: ProduceArgs) -> Result<()> {
+pub fn run(mut args: ProduceArgs) -> Result<()> {
+    if let Some(separator) = args.short_separator.take() {
+        if separator.contains(char::is_alphanumeric) {
+            note(format_args!(
+                "-k makes {separator:?} the key separator. For a fixed key, as in kcat, use --key."
+            ));
+        }
+        args.options.key_separator = Some(separator);
+    }
+
     runtime()?.block_on(async {
         let mut client = args.server.connect_with_retries().await?;
         let topic = args.name.or(args.topic).unwrap_or_default();
@@ -141,10 +157,11 @@ pub fn run(args: ProduceArgs) -> Result<()> {
 
 /// Sends the lines of standard input.
 pub(super) async fn produce(client: &mut Client, topic: &str, args: &ProduceOptions) -> Result<()> {
-    let splits_lines = args.key_separator.is_some() || args.null_marker.is_some() || args.whole;
+    let splits_lines =
+        args.key_separator.is_some() || args.key.is_some() || args.null_marker.is_some() || args.whole;
     ensure!(
         args.format != Some(Format::Lossless) || !splits_lines,
-        "--format lossless cannot be used with --key-separator, --null-marker or --whole"
+        "--format lossless cannot be used with --key-separator, --key, --null-marker or --whole"
     );
 
     let partitions = partitions(client, topic).await?;
@@ -205,6 +222,26 @@ async fn partitions(client: &mut Client, topic: &str) -> Result<Vec<i32>> {
     })?;
     ensure!(!found.partitions.is_empty(), "topic {topic} has no partitions yet");
     Ok(found.partitions.iter().map(|partition| partition.index).collect())
+}
+
+/// What to tell the user if the first line suggests that the input is not meant to be a value in each line.
+fn hint_for(line: &[u8]) -> Option<&'static str> {
+    match line {
+        b"{" | b"[" => Some(
+            "Each line becomes a record. To send a document of several lines as one, use --whole with `chronik produce`.",
+        ),
+        [0x1f, 0x8b, 8, ..] => Some("The input looks compressed with gzip, and is sent as it is."),
+        [b' '..=b'~', 0, b'\t'..=b'~', 0, ..] | [0, b' '..=b'~', 0, b'\t'..=b'~', ..] => {
+            Some("The input looks like UTF-16 without a byte-order mark, and is sent as it is.")
+        }
+        _ if line.iter().filter(|byte| **byte == b'\r').count() > 1 && str::from_utf8(line).is_ok() => {
+            Some("The first line has several CRs. They end no line, since the input also has line feeds.")
+        }
+        _ if lossless::is_printed_record(line) => Some(
+            "Each line becomes a value. To restore the records that `chronik consume` has printed, use --format lossless.",
+        ),
+        _ => None,
+    }
 }
 
 /// Splits a line into key and value; `None` if it has no separator.
@@ -312,16 +349,13 @@ impl Sender<'_> {
 
     /// `number` counts the lines from 1. A line without the key separator is reported as failed, unless it is empty.
     async fn take_value(&mut self, number: u64, line: Bytes) -> Result<()> {
-        // A first line with only a bracket is probably the start of a formatted JSON document.
-        if number == 1 && matches!(line.as_ref(), b"{" | b"[") {
-            note(
-                "Each line becomes a record. To send a document of several lines as one, use --whole with `chronik produce`.",
-            );
+        if let Some(hint) = hint_for(&line).filter(|_| number == 1 && !self.args.whole) {
+            note(hint);
         }
 
         let separator = self.args.key_separator.as_deref().filter(|text| !text.is_empty());
         let (key, value) = match separator {
-            None => (None, line),
+            None => (self.args.key.clone().map(Bytes::from), line),
             Some(_) if line.is_empty() => return Ok(()),
             Some(separator) => match split(&line, separator) {
                 Some((key, value)) => (Some(key), value),
@@ -495,6 +529,15 @@ mod tests {
         assert_eq!(parts("a=>b", "=>"), pair("a", "b"));
         assert_eq!(parts(":", ":"), pair("", ""));
         assert_eq!((parts("kv", ":"), parts("", ":")), (None, None));
+    }
+
+    #[test]
+    fn input_that_means_something_else_gets_a_hint() {
+        let record = br#"{"topic":"t","partition":0,"offset":7,"value":"a"}"#;
+        for line in [&b"{"[..], b"\x1f\x8b\x08", b"a\0b\0", b"\0a\0b", b"a\rb\rc", record] {
+            assert!(hint_for(line).is_some(), "{line:?}");
+        }
+        assert_eq!([&b""[..], br#"{"value":"a"}"#, b"\0\0\0\0\x01"].map(hint_for), [None; 3]);
     }
 
     #[test]

@@ -10,7 +10,7 @@ use chronik_logic_controller::{Recovery, Survival};
 use clap::{Args, Subcommand};
 use serde_json::json;
 
-use super::{DeferredErrorWriter, Table, count, runtime};
+use super::{DeferredErrorWriter, Table, count, escape, runtime};
 
 const HAVE_MAJORITY: &str =
     "These disks are a majority of the voters: start their brokers. No recovery is needed.";
@@ -91,7 +91,7 @@ impl DiskArgs {
 }
 
 pub fn run(args: QuorumArgs) -> Result<()> {
-    let mut out = DeferredErrorWriter::new(std::io::stdout().lock());
+    let mut out = DeferredErrorWriter::new(escape::stdout());
     match args.command {
         QuorumCommand::Inspect { disks, json } => inspect(&disks, json, &mut out),
         QuorumCommand::Recover { disks, lost, execute } => {

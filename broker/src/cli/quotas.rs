@@ -1,7 +1,7 @@
 //! `chronik quotas`: the quotas of users, client ids and addresses.
 
 use std::collections::BTreeMap;
-use std::io::{self, Write};
+use std::io::Write;
 
 use anyhow::{Context, Result, anyhow, ensure};
 use chronik_client::readable;
@@ -10,7 +10,7 @@ use chronik_logic_data::units::rate;
 use clap::{Args, Subcommand};
 use serde_json::Value;
 
-use super::{Server, Table, key_value, runtime};
+use super::{Server, Table, escape, key_value, name_target, runtime};
 
 const QUOTAS: &str = "Quotas:
   producer_byte_rate        bytes per second and broker, such as 10MiB
@@ -123,7 +123,7 @@ fn limit(text: &str) -> Result<(Kind, f64)> {
 /// # Errors
 /// With a message for the user. Errors of the server have Kafka's names.
 pub fn run(args: QuotasArgs) -> Result<()> {
-    let mut out = io::stdout().lock();
+    let mut out = escape::stdout();
     runtime()?.block_on(async {
         match args.command {
             Command::List { whose, json } => {
@@ -144,6 +144,7 @@ pub fn run(args: QuotasArgs) -> Result<()> {
             Command::Remove { whose, kinds } => {
                 let entity = whose.entity()?;
                 let mut client = args.server.connect_with_retries().await?;
+                name_target(&mut client).await?;
                 let mut found = client.quotas_of(&entity).await?;
                 found.retain(|kind, _| kinds.is_empty() || kinds.contains(kind));
                 ensure!(!found.is_empty(), "{entity} has no such quota; see `chronik quotas list`");

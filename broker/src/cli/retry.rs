@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use chronik_client::{Client, ClientError};
 
-use super::note;
+use super::note_without_blocking;
 
 /// Longer than an election after a broker has died, and than most restarts.
 pub const RETRY_LIMIT: Duration = Duration::from_secs(30);
@@ -13,10 +13,12 @@ pub const RETRY_LIMIT: Duration = Duration::from_secs(30);
 pub const SHORT_RETRY_LIMIT: Duration = Duration::from_secs(5);
 /// Enough to ask other bootstrap servers. A cluster that has never answered is more likely misconfigured than restarting.
 const FIRST_ANSWER_LIMIT: Duration = Duration::from_millis(300);
+/// What an [`Optional`] request gets even after the limit has passed.
+const ANSWER_LIMIT: Duration = Duration::from_secs(1);
 /// The usual pause between two attempts.
 pub const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// After this time, the user learns what a tool waits for.
-const LONG_WAIT: Duration = Duration::from_secs(3);
+pub const LONG_WAIT: Duration = Duration::from_secs(3);
 
 /// Makes a new client survive restarts.
 pub async fn enable(client: &mut Client) -> Result<(), ClientError> {
@@ -30,7 +32,22 @@ pub async fn enable(client: &mut Client) -> Result<(), ClientError> {
 
 /// Tells the user why nothing happens.
 pub fn note_wait(why: &dyn Display) {
-    note(format_args!("Still trying: {why}"));
+    note_without_blocking(format_args!("Still trying: {why}"));
+}
+
+/// Awaits `work`, and tells the user why if that takes long.
+pub async fn explained<T>(why: impl Display, work: impl Future<Output = T>) -> T {
+    explained_after(LONG_WAIT, why, work).await
+}
+
+/// Like [`explained`], for work that usually takes a few seconds.
+pub async fn explained_after<T>(delay: Duration, why: impl Display, work: impl Future<Output = T>) -> T {
+    let mut work = Box::pin(work);
+    if let Ok(result) = tokio::time::timeout(delay, &mut work).await {
+        return result;
+    }
+    note_wait(&why);
+    work.await
 }
 
 /// Pauses between the attempts of one operation, until its time limit has passed.
@@ -79,11 +96,14 @@ impl Optional {
     ) -> Option<T> {
         let usual = client.set_retry_limit(self.left);
         let began = Instant::now();
-        let result = request(&mut *client).await;
+        // Without this, a broker that hangs would cost the timeout of a request.
+        let result = tokio::time::timeout(self.left.max(ANSWER_LIMIT), request(&mut *client)).await;
         client.set_retry_limit(usual);
-        if result.is_err() {
+
+        let found = result.ok().and_then(Result::ok);
+        if found.is_none() {
             self.left = self.left.saturating_sub(began.elapsed());
         }
-        result.ok()
+        found
     }
 }

@@ -1,5 +1,6 @@
 //! `chronik tier`: shows a running cluster's data in the tier, and the backups of any cluster in a store.
 
+mod backups;
 mod preview;
 mod status;
 mod store;
@@ -14,7 +15,7 @@ use reqwest::Method;
 
 use self::store::{BackupOptions, StoreOptions};
 use super::cluster::admin::{AdminServer, ClusterOptions};
-use super::{DeferredErrorWriter, count, runtime};
+use super::{DeferredErrorWriter, count, escape, runtime};
 
 #[derive(Debug, Args)]
 pub struct TierArgs {
@@ -58,6 +59,8 @@ enum Command {
         #[command(flatten)]
         store: StoreOptions,
     },
+    /// List a cluster's backups, with their times and recovery points
+    Backups(backups::BackupsArgs),
     /// List the topics in a cluster's backup, with the recovery point of each, and what a restore would undo
     Topics {
         /// Print JSON
@@ -75,7 +78,7 @@ enum Command {
 /// # Errors
 /// With a message for the user.
 pub fn run(args: TierArgs) -> Result<()> {
-    let mut out = DeferredErrorWriter::new(std::io::stdout().lock());
+    let mut out = DeferredErrorWriter::new(escape::stdout());
     runtime()?.block_on(execute(args.command, &mut out))?;
     Ok(out.finish()?)
 }
@@ -99,6 +102,7 @@ async fn execute(command: Command, out: &mut impl Write) -> Result<()> {
             store::list_topics(&backup, json, out)?;
             if json { Ok(()) } else { preview::print_undone(&store, &backup, out).await }
         }
+        Command::Backups(args) => backups::run(&args, out).await,
         Command::Verify(args) => verify::run(&args, out).await,
     }
 }

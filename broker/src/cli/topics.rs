@@ -5,14 +5,18 @@ mod delete_records;
 use std::io::Write;
 
 use anyhow::{Result, bail};
-use chronik_client::{Client, ConfigEntry, ConfigSource, NewTopic, Position, Resource, ResponseError, Topic};
+use chronik_client::{BrokerFacts, Client, ConfigEntry, ConfigSource, NewTopic, Position, Resource, Topic};
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
 use self::delete_records::DeleteRecordsArgs;
 use super::cluster::plan::{MoveOptions, resize_topic};
 use super::cluster::reassignments::topics_without_copies;
-use super::{DeferredErrorWriter, Server, Table, count, find_topic, is_refused, key_value, runtime};
+use super::cluster::status::is_unknown;
+use super::{
+    DeferredErrorWriter, Server, Table, count, escape, find_topic, is_refused, key_value, name_target, note,
+    offsets_of, runtime,
+};
 
 /// List, create, describe, alter and delete topics
 #[derive(Debug, Args)]
@@ -121,7 +125,10 @@ enum Command {
 pub fn run(args: TopicsArgs) -> Result<()> {
     runtime()?.block_on(async {
         let mut client = args.server.connect_with_retries().await?;
-        let mut out = DeferredErrorWriter::new(std::io::stdout().lock());
+        if matches!(args.command, Command::Delete { .. } | Command::DeleteRecords(_)) {
+            name_target(&mut client).await?;
+        }
+        let mut out = DeferredErrorWriter::new(escape::stdout());
         execute(&mut client, args.command, &mut out).await?;
         Ok(out.finish()?)
     })
@@ -233,21 +240,31 @@ async fn list(client: &mut Client, show: Show, json: bool, out: &mut impl Write)
     topics.retain(|topic| show == Show::All || !topic.internal);
     topics.sort_by(|one, other| one.name.cmp(&other.name));
 
+    let members = client.members().await?;
+    let brokers = client.broker_facts(&members).await;
+
     let rows = topics.iter().map(|topic| {
         let replicas = topic.partitions.iter().map(|p| p.replicas.len()).max().unwrap_or(0);
-        [topic.name.clone().into(), topic.partitions.len().into(), replicas.into(), health(topic).into()]
+        [
+            topic.name.clone().into(),
+            topic.partitions.len().into(),
+            replicas.into(),
+            health(topic, &brokers).into(),
+        ]
     });
     let topics = Table::new(["TOPIC", "PARTITIONS", "REPLICAS", "STATE"], rows);
     topics.list(json, "No topics yet. To create one: chronik topics create NAME", out)
 }
 
-fn health(topic: &Topic) -> String {
+fn health(topic: &Topic, brokers: &[BrokerFacts]) -> String {
     let offline = topic.partitions.iter().filter(|p| p.leader.is_none()).count();
+    let unknown = topic.partitions.iter().filter(|p| is_unknown(p, brokers)).count();
     let under_replicated = topic.partitions.iter().filter(|p| p.isr.len() < p.replicas.len()).count();
-    match (offline, under_replicated) {
-        (0, 0) => "ok".to_owned(),
-        (0, under_replicated) => format!("{under_replicated} under-replicated"),
-        (offline, _) => format!("{offline} without a leader"),
+    match (offline, unknown, under_replicated) {
+        (0, 0, 0) => "ok".to_owned(),
+        (0, 0, under_replicated) => format!("{under_replicated} under-replicated"),
+        (0, unknown, _) => format!("{unknown} unknown"),
+        (offline, ..) => format!("{offline} without a leader"),
     }
 }
 
@@ -259,7 +276,7 @@ async fn describe(
     out: &mut impl Write,
 ) -> Result<()> {
     let topic = find_topic(client, name).await?;
-    let partitions = partition_table(client, name, &topic, json).await?;
+    let partitions = partition_table(client, &topic, json).await;
     let mut settings = client.describe_configs(&Resource::Topic(name.to_owned())).await?;
     settings.retain(|entry| show == Show::All || entry.source == ConfigSource::Topic);
     settings.sort_by(|one, other| one.name.cmp(&other.name));
@@ -282,43 +299,35 @@ async fn describe(
     settings.print_or("No settings are changed. Use --all to see the defaults.", out)
 }
 
-/// `None` for a fenced partition, so that its error does not keep the other partitions from being listed.
-async fn offset_unless_fenced(
-    client: &mut Client,
-    topic: &str,
-    partition: i32,
-    position: Position,
-) -> Result<Option<i64>> {
-    match client.list_offset(topic, partition, position).await {
-        Err(error) if is_refused(&error, ResponseError::KafkaStorageError.code()) => Ok(None),
-        offset => Ok(Some(offset?)),
-    }
-}
-
 /// The replicas and offsets of each partition.
-async fn partition_table(client: &mut Client, name: &str, topic: &Topic, json: bool) -> Result<Table<7>> {
+async fn partition_table(client: &mut Client, topic: &Topic, json: bool) -> Table<7> {
+    // Only a leader tells the offsets.
+    let led = topic.partitions.iter().filter(|partition| partition.leader.is_some());
+    let led: Vec<_> = led.map(|partition| (topic.name.clone(), partition.index)).collect();
+    let starts = offsets_of(client, led.clone(), Position::Earliest).await;
+    let ends = offsets_of(client, starts.keys().cloned(), Position::Latest).await;
+    if ends.len() < led.len() {
+        note(format_args!(
+            "The offsets of {} are unknown: see `chronik cluster status`.",
+            count(led.len() - ends.len(), "partition")
+        ));
+    }
+
     let no_leader = if json { Value::Null } else { "none".into() };
     let mut rows = Vec::new();
     for partition in &topic.partitions {
-        // Only a leader tells the offsets.
-        let mut start = None;
-        let mut end = None;
-        if partition.leader.is_some() {
-            start = offset_unless_fenced(client, name, partition.index, Position::Earliest).await?;
-            end = offset_unless_fenced(client, name, partition.index, Position::Latest).await?;
-        }
-
+        let at = (topic.name.clone(), partition.index);
         rows.push([
             partition.index.into(),
             partition.leader.map_or_else(|| no_leader.clone(), Value::from),
             partition.leader_epoch.into(),
             partition.replicas.clone().into(),
             partition.isr.clone().into(),
-            start.into(),
-            end.into(),
+            starts.get(&at).copied().into(),
+            ends.get(&at).copied().into(),
         ]);
     }
-    Ok(Table::new(["PARTITION", "LEADER", "EPOCH", "REPLICAS", "IN SYNC", "START", "END"], rows))
+    Table::new(["PARTITION", "LEADER", "EPOCH", "REPLICAS", "IN SYNC", "START", "END"], rows)
 }
 
 fn as_json(topic: &Topic, partitions: &Table<7>, settings: &[ConfigEntry]) -> Value {

@@ -8,7 +8,7 @@ use chronik_client::{Client, Transaction};
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
-use super::{Server, Table, runtime};
+use super::{Server, Table, escape, runtime};
 
 /// List and describe transactional ids
 #[derive(Debug, Args)]
@@ -48,7 +48,7 @@ enum Command {
 pub fn run(args: TransactionsArgs) -> Result<()> {
     runtime()?.block_on(async {
         let mut client = args.server.connect_with_retries().await?;
-        let mut out = std::io::stdout().lock();
+        let mut out = escape::stdout();
         match args.command {
             Command::List { state, json } => list(&mut client, state.as_deref(), json, &mut out).await,
             Command::Describe { id, json } => {
@@ -90,7 +90,7 @@ fn partitions(transaction: &Transaction) -> Table<2> {
 fn show(transaction: &Transaction, now_ms: i64, out: &mut impl Write) -> Result<()> {
     let Transaction { id, state, producer_id, producer_epoch, timeout_ms, started_ms, partitions } =
         transaction;
-    writeln!(out, "Transactional id  {id}")?;
+    writeln!(out, "Transactional id  {}", escape::one_line(id))?;
     writeln!(out, "State             {state}")?;
     writeln!(out, "Producer          {producer_id}, epoch {producer_epoch}")?;
     writeln!(out, "Timeout           {timeout_ms} ms")?;

@@ -12,7 +12,7 @@ use chronik_server_startup::new_users;
 use clap::{Args, Subcommand};
 use rustix::termios::{LocalModes, OptionalActions, SpecialCodeIndex, tcgetattr, tcsetattr};
 
-use super::{Server, Table, runtime};
+use super::{Server, Table, escape, name_target, runtime};
 
 /// List, create and delete users, and change their passwords
 #[derive(Debug, Args)]
@@ -67,7 +67,7 @@ fn mechanism(name: &str) -> Result<ScramMechanism, &'static str> {
 /// With a message for the user. Errors of the server have Kafka's names.
 pub fn run(args: UsersArgs) -> Result<()> {
     let mechanisms = args.mechanism.map_or(ScramMechanism::ALL.to_vec(), |one| vec![one]);
-    let mut out = io::stdout().lock();
+    let mut out = escape::stdout();
 
     runtime()?.block_on(async {
         match args.command {
@@ -129,6 +129,7 @@ async fn delete(
     out: &mut impl Write,
 ) -> Result<()> {
     let mut client = server.connect_with_retries().await?;
+    name_target(&mut client).await?;
     let mut found = client.users().await?;
     found.retain(|(user, mechanism, _)| user == name && mechanisms.contains(mechanism));
     ensure!(!found.is_empty(), "there is no such user; see `chronik users list`");

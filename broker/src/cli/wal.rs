@@ -18,7 +18,7 @@ use chronik_store_disk::wal::{DirMedia, Engine, EngineChoice, choice, files, hea
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
-use super::{DeferredErrorWriter, count};
+use super::{DeferredErrorWriter, count, escape};
 
 #[derive(Args)]
 pub struct WalArgs {
@@ -67,7 +67,7 @@ enum WalCommand {
 }
 
 pub fn run(args: WalArgs) -> Result<()> {
-    let mut writer = DeferredErrorWriter::new(std::io::stdout().lock());
+    let mut writer = DeferredErrorWriter::new(escape::stdout());
     let out = &mut writer;
     match args.command {
         WalCommand::Probe { dir } => measure(&dir, out),

@@ -40,6 +40,7 @@ impl Recipe {
             PAGE.split("\n## ").find(|section| section.starts_with(heading)).context("no section")?;
         let text = section
             .replace("OLD_ID", &id)
+            .replace("--topic orders", "--topic t")
             .replace("2026-12-27T09:00:00Z", &jiff::Timestamp::now().to_string());
         let commands: Vec<String> =
             blocks(&text, "sh").map(|line| line.replacen("chronik ", "", 1)).collect();
@@ -100,7 +101,9 @@ async fn a_mistake_is_undone() -> Result<()> {
     let (mut recipe, production) = Recipe::begin("Undo a mistake").await?;
     production.client().await?.delete_records("t", 0, 2).await?;
     await_recovery_point(&recipe.store).await?;
+    recipe.on("old", &production, "chronik.tier.grace.period.ms").await?;
     recipe.on("old", &production, "").await?;
+    recipe.on_store("  1       2\n")?;
     recipe.on_store("  1           2  ")?;
 
     let new = recipe.restore()?;

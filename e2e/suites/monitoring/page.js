@@ -17,7 +17,7 @@ const [address] = addresses;
 const MARKUP = `<img src=x onerror="document.title='run'">`;
 
 const chronik = (line, ...more) => execFileSync(program, [...line.split(" "), ...more], { env, stdio: "pipe" });
-const kill = (broker) => process.kill(Number(fs.readFileSync(path.join(dataDir, `broker-${broker}/pid`))), "SIGKILL");
+const kill = (broker, signal = "SIGKILL") => process.kill(Number(fs.readFileSync(path.join(dataDir, `broker-${broker}/pid`))), signal);
 
 /** Waits until an element has this text. */
 async function shows(page, selector, text) {
@@ -210,6 +210,80 @@ async function contents(page) {
   assert.equal(await page.locator("#verdict").textContent(), "");
 }
 
+/** Waits until the tiles, or the cells of a row, have these titles and texts. */
+async function showsAll(page, selector, expected) {
+  const read = (root) => {
+    const tiles = [...root.querySelectorAll("dt")].map((title) => [title.textContent, title.nextSibling.textContent]);
+    const cells = [...root.querySelectorAll("td")].map((cell) => [cell.dataset.title, cell.textContent]);
+    return Object.fromEntries([...tiles, ...cells]);
+  };
+  const deadline = Date.now() + 90_000;
+  for (;;) {
+    const shown = await page.locator(selector).first().evaluate(read);
+    const matches = ([title, text]) => (text instanceof RegExp ? text.test(shown[title]) : text === shown[title]);
+    if (Object.entries(expected).every(matches)) return console.log(`${scenario}: ${selector} shows ${JSON.stringify(shown)}`);
+    assert.ok(Date.now() < deadline, `${selector} shows ${JSON.stringify(shown)}`);
+    await page.waitForTimeout(200);
+  }
+}
+
+/** No cell is cut off or squeezed. */
+async function fitsPhone(page, view) {
+  await saveAs(page, view);
+  const isMisshapen = (cell) => {
+    const [own, around] = [cell, cell.closest("section")].map((part) => part.getBoundingClientRect());
+    return own.right > around.right || (cell.textContent.length > 20 && own.width > 0 && own.width < 120);
+  };
+  const cells = await page.locator("td:visible").all();
+  for (const cell of cells) assert.ok(!(await cell.evaluate(isMisshapen)), `${await cell.textContent()} does not fit`);
+  assert.equal(await page.evaluate(() => document.documentElement.scrollWidth), 390);
+}
+
+/** On a phone, with more topics than the page lists, until two of three brokers die at once. */
+async function outage(page) {
+  await page.setViewportSize({ width: 390, height: 844 });
+  const admin = kafka.admin();
+  const onBroker = (topic, broker) => ({ topic, replicaAssignment: [{ partition: 0, replicas: [broker] }] });
+  await admin.createTopics({ topics: [onBroker("elsewhere", 2), onBroker("zebra", 1)], waitForLeaders: false });
+  await admin.disconnect();
+  chronik("groups reset-offsets reader --topic zebra --to-earliest");
+  execFileSync(program, ["produce", "zebra"], { env, input: "x\n".repeat(50_000), stdio: "pipe" });
+  await page.goto(address);
+  await showsAll(page, "#groups tbody tr", { Group: "reader", Lag: "50,000" });
+  await fitsPhone(page, "phone");
+
+  const topics = Array.from({ length: 1000 }, (_, number) => onBroker(`t${number}`, 1));
+  await admin.createTopics({ topics, waitForLeaders: false, timeout: 60_000 });
+  await admin.disconnect();
+  const writing = load("zebra", "--rate 200");
+  await shows(page, "#topics", "more are not shown");
+  await showsAll(page, "#tiles", { "Brokers running": "3 of 3", Offline: "0", "Records in/s": /^[1-9]/ });
+  writing.kill("SIGKILL");
+
+  [2, 3].forEach((broker) => kill(broker, "SIGSTOP"));
+  [2, 3].forEach((broker) => kill(broker));
+  await page.locator("#filter").fill("elsewhere");
+  await shows(page, "#verdict", "No controller");
+  await showsAll(page, "#tiles", {
+    "Brokers running": "1 of 3",
+    Controller: "none",
+    "Under-replicated": "unknown",
+    Offline: "unknown",
+    "Records in/s, filtered": "–",
+    "Records out/s, filtered": "–",
+  });
+  await showsAll(page, "#brokers tbody tr:nth-child(1)", { State: "running", Quorum: "voter" });
+  await showsAll(page, "#brokers tbody tr:nth-child(2)", { State: "silent", Quorum: "voter", Version: "–", Disk: "–" });
+  await showsAll(page, "#topics tbody tr", { Topic: "elsewhere", "On disks": "–", "In/s": "–", "Out/s": "–" });
+  await shows(page, "#groups", "The groups of broker 2, 3 are unknown");
+  await shows(page, "#causes tr", /^Broker 2 does not answer\d+ unknown/);
+  await fitsPhone(page, "outage");
+
+  await open(page, "#topics", "elsewhere");
+  await showsAll(page, "#topic-partitions tbody tr", { State: "unknown", Start: "–", End: "–" });
+  await showsAll(page, "#topic-tiles", { Groups: "–" });
+}
+
 async function token(page) {
   const enter = async (text) => {
     await page.locator("#token").fill(text);
@@ -241,7 +315,7 @@ async function main() {
   page.on("console", (message) => /Content.Security.Policy|Trusted/i.test(message.text()) && wrong.push(message.text()));
   page.on("request", (request) => (request.method() === "GET" && addresses.some((own) => request.url().startsWith(own))) || wrong.push(request.url()));
   try {
-    await { contents, lag, large, token }[scenario](page);
+    await { contents, lag, large, outage, token }[scenario](page);
     assert.deepEqual(wrong, []);
   } catch (error) {
     console.error(wrong, await page.locator("body").innerText());

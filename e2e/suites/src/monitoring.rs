@@ -79,6 +79,7 @@ pub fn page(root: &Path, args: &PageArgs) -> Result<()> {
         ("contents", "chronik.reassignment.bytes.per.second=20000".to_string()),
         ("lag", "group.initial.rebalance.delay.ms=1000".to_string()),
         ("large", "chronik.partitions.per.broker.max=10000".to_string()),
+        ("outage", "chronik.partitions.per.broker.max=2000".to_string()),
         ("token", format!("chronik.admin.token.file={}", token.display())),
     ] {
         let data = dir.join(scenario);

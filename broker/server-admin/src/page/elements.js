@@ -3,6 +3,7 @@
 export const UNKNOWN = "–";
 export const PROBLEMS = {
   offline: ["bad", "offline"],
+  unknown: ["bad", "unknown"],
   "under-min-isr": ["bad", "below min.insync.replicas"],
   "under-replicated": ["warn", "under-replicated"],
   "at-risk": ["warn", "would not survive the loss of a broker"],
@@ -61,15 +62,20 @@ export function update(parent, ...children) {
  * that are not shown, too. `before` and `after` are elements around the table.
  */
 export function fill(id, rows, columns, { total = rows.length, empty, before = [], after = [] } = {}) {
-  const row = (tag, content) =>
-    element("tr", "", ...columns.map((column) => element(tag, column[2] ?? "", content(column))));
-  const head = element("thead", "", row("th", ([title]) => title));
-  const body = element("tbody", "", ...rows.map((item) => row("td", ([, cell]) => cell(item))));
+  const heading = ([title, , className = ""]) => element("th", className, title);
+  const cell = (item, [title, content, className = ""]) => {
+    const result = element("td", className, content(item));
+    // A narrow screen shows the title in each cell.
+    result.dataset.title = title;
+    return result;
+  };
+  const head = element("thead", "", element("tr", "", ...columns.map(heading)));
+  const body = element("tbody", "", ...rows.map((item) => element("tr", "", ...columns.map((column) => cell(item, column)))));
   const note = total > rows.length ? `${count(total - rows.length)} more are not shown.` : rows.length ? "" : empty;
   const table = rows.length ? element("table", "", head, body) : "";
 
   const section = document.getElementById(id);
-  section.hidden = !rows.length && !note;
+  section.hidden = !rows.length && !note && !after.length;
   update(section.lastChild, ...before, table, note ? element("p", "muted", note) : "", ...after);
 }
 

@@ -13,8 +13,8 @@ const LAG_COLUMNS = [
 ];
 const UNCOMMITTED_COLUMN = ["Without a commit", (row) => count(row.uncommittedRecords), "number"];
 
-/** `more` is the number of groups that the brokers have left out. */
-export function showGroups(id, groups, more, empty) {
+/** `more` is the number of groups that the brokers have left out, and `silent` are the brokers that do not answer. */
+export function showGroups(id, groups, more, silent, empty) {
   const byLag = (a, b) => b.lagMs - a.lagMs || b.lagRecords - a.lagRecords || b.uncommittedRecords - a.uncommittedRecords;
   const columns = [
     ["Group", (group) => opener("group", group.id)],
@@ -25,7 +25,9 @@ export function showGroups(id, groups, more, empty) {
     UNCOMMITTED_COLUMN,
   ];
   const sorted = groups.toSorted((a, b) => byLag(a, b) || a.id.localeCompare(b.id));
-  fill(id, sorted, columns, { total: groups.length + more, empty });
+  const total = groups.length + more;
+  const missing = silent.length ? element("p", "warn", `The groups of broker ${list(silent)} are unknown.`) : undefined;
+  fill(id, sorted, columns, missing ? { total, after: [missing] } : { total, empty });
 }
 
 const MEMBER_COLUMNS = [

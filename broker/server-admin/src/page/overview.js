@@ -17,15 +17,25 @@ const DISK_LIMIT = 0.8;
 
 let last;
 
+/** The brokers that count as running, but do not answer. Whatever they contribute to is unknown. */
+const silentBrokers = ({ problems }) => problems.filter(({ kind }) => kind === "silent").map(({ broker }) => broker);
+const lacksController = ({ problems }) => problems.some(({ kind }) => kind === "no-controller");
+
+/** Stands for all topics together, and is not the name of one. */
+const ALL_TOPICS = "*";
+
 /** Records per second by topic since the last call, over all brokers. Unknown after one of them has come, gone or restarted. */
-function rates({ cluster, reports }, filter) {
+function rates(status, filter) {
+  const { cluster, reports } = status;
   const counters = new Map();
-  for (const { brokerId, topics } of reports) {
+  for (const { brokerId, topics, traffic } of reports) {
     for (const topic of topics) counters.set(`${brokerId} ${topic.name}`, topic);
+    counters.set(`${brokerId} ${ALL_TOPICS}`, traffic ?? { producedRecords: NaN, fetchedRecords: NaN });
   }
   const epoch = (id) => cluster.brokers.find((broker) => broker.id === id)?.epoch;
   const now = { at: performance.now(), counters, filter, brokers: reports.map(({ brokerId }) => [brokerId, epoch(brokerId)]).join() };
-  const before = last?.brokers === now.brokers && last.filter === filter ? last : undefined;
+  const isComparable = last?.brokers === now.brokers && last.filter === filter && !silentBrokers(status).length;
+  const before = isComparable ? last : undefined;
   last = now;
   return (topic, counter) => {
     if (!before) return NaN;
@@ -39,6 +49,7 @@ function verdict({ problems, reports, links }) {
   const has = (kind) => problems.some((problem) => problem.kind === kind);
   if (has("no-controller")) return badge("bad", "No controller");
   if (has("offline")) return badge("bad", "Partitions offline");
+  if (has("unknown")) return badge("bad", "State unknown");
   if (has("fenced-partitions")) return badge("bad", "Records lost");
   if (has("under-min-isr")) return badge("bad", "Too few replicas in sync");
   if (problems.length) return badge("warn", "Degraded");
@@ -65,19 +76,23 @@ function showSaturated({ reports }) {
   notice.replaceChildren(`${subject}, so producers are slowed down. Add bandwidth, operations or brokers.`);
 }
 
-function showTiles({ cluster: { brokers, partitions, controllerId }, problems, topics }, rate, filter) {
-  const lacksController = problems.some(({ kind }) => kind === "no-controller");
-  const running = brokers.filter((broker) => !broker.fenced).length;
-  const total = (counter) => count(sum(topics.map((topic) => rate(topic.name, counter))));
+function showTiles(status, rate, filter) {
+  const { brokers, partitions, controllerId } = status.cluster;
+  const isAway = (id) => status.problems.some(({ kind, broker }) => broker === id && ["down", "silent"].includes(kind));
+  const running = brokers.filter(({ id }) => !isAway(id)).length;
+  const affected = (title, known, level) => {
+    if (!status.unknownPartitions) return [title, count(known), known && level];
+    return [title, known ? `${count(known)} or more` : "unknown", level];
+  };
   const scope = filter ? ", filtered" : "";
   fillTiles("tiles", [
     ["Brokers running", `${running} of ${brokers.length}`, running < brokers.length && "warn"],
-    ["Controller", lacksController ? "none" : `broker ${controllerId}`, lacksController && "bad"],
+    lacksController(status) ? ["Controller", "none", "bad"] : ["Controller", `broker ${controllerId}`],
     ["Partitions", count(partitions.total)],
-    ["Under-replicated", count(partitions.underReplicated), partitions.underReplicated && "warn"],
-    ["Offline", count(partitions.offline), partitions.offline && "bad"],
-    [`Records in/s${scope}`, total("producedRecords")],
-    [`Records out/s${scope}`, total("fetchedRecords")],
+    affected("Under-replicated", partitions.underReplicated, "warn"),
+    affected("Offline", partitions.offline, "bad"),
+    [`Records in/s${scope}`, count(rate(ALL_TOPICS, "producedRecords"))],
+    [`Records out/s${scope}`, count(rate(ALL_TOPICS, "fetchedRecords"))],
   ]);
 }
 
@@ -94,7 +109,8 @@ function showCauses({ problems, causes, cluster }) {
   const faults = problems.filter(({ broker }) => broker !== null);
   const ofFault = ({ broker, message }) => ({ ...causes.find(({ brokerId }) => brokerId === broker), text: capitalised(message) });
   const others = causes.filter(({ brokerId }) => !faults.some(({ broker }) => broker === brokerId));
-  const rows = [...faults.map(ofFault), ...others.map((cause) => ({ ...cause, text: reason(cause, cluster.brokers) }))];
+  const ofQuorum = problems.filter(({ kind }) => ["no-controller", "too-few-voters"].includes(kind));
+  const rows = [...faults.map(ofFault), ...ofQuorum.map(({ message }) => ({ text: capitalised(message) })), ...others.map((cause) => ({ ...cause, text: reason(cause, cluster.brokers) }))];
 
   const effect = ({ problem, partitions }) => badge(PROBLEMS[problem][0], `${count(partitions)} ${PROBLEMS[problem][1]}`);
   const topics = ({ topics = [], topicCount }) => {
@@ -108,7 +124,8 @@ function showCauses({ problems, causes, cluster }) {
   ]);
 }
 
-function showBrokers({ cluster, problems, caughtUpVoters, reports }) {
+function showBrokers(status) {
+  const { cluster, problems, caughtUpVoters, reports } = status;
   const report = (broker) => reports.find((report) => report.brokerId === broker.id);
   const state = (broker) => {
     const faults = problems.filter((problem) => problem.broker === broker.id && problem.kind !== "drained");
@@ -120,9 +137,9 @@ function showBrokers({ cluster, problems, caughtUpVoters, reports }) {
     );
   };
   const role = (broker) => {
-    if (broker.id === cluster.controllerId) return badge("info", "controller");
+    if (broker.id === cluster.controllerId && !lacksController(status)) return badge("info", "controller");
     if (!broker.voter) return span("muted", "observer");
-    return cluster.controllerId === null || caughtUpVoters.includes(broker.id) ? "voter" : span("warn", "voter, behind");
+    return lacksController(status) || caughtUpVoters.includes(broker.id) ? "voter" : span("warn", "voter, behind");
   };
   const disk = (broker) => {
     const disk = report(broker)?.disks.find((disk) => disk.dir === "data");
@@ -270,9 +287,10 @@ function showPartitions({ attention, attentionCount, moves, cluster }) {
 
 function showLists(status, rate, filter) {
   const { reports } = status;
-  showTopics(status, rate, filter ? "No topic matches." : "No topics yet.");
+  const silent = silentBrokers(status);
+  showTopics(status, silent, rate, filter ? "No topic matches." : "No topics yet.");
   const more = sum(reports.map((report) => report.moreGroups));
-  showGroups("groups", reports.flatMap((report) => report.groups), more, filter ? "No group matches." : "No consumer groups.");
+  showGroups("groups", reports.flatMap((report) => report.groups), more, silent, filter ? "No group matches." : "No consumer groups.");
 }
 
 export function show(status, filter) {

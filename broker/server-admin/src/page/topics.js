@@ -4,8 +4,8 @@ import { PROBLEMS, UNKNOWN, badge, bytes, count, fill, fillTiles, list, opener, 
 import { showGroups } from "./groups.js";
 import { profileLabel } from "./plots.js";
 
-/** `rate` gives the records per second for a topic and a counter. */
-export function showTopics({ topics, topicCount, reports }, rate, empty) {
+/** `silent` are the brokers that do not answer, and `rate` gives the records per second for a topic and a counter. */
+export function showTopics({ topics, topicCount, reports }, silent, rate, empty) {
   const sizes = new Map();
   for (const topic of reports.flatMap((report) => report.topics)) {
     sizes.set(topic.name, (sizes.get(topic.name) ?? 0) + (topic.sizeBytes ?? NaN));
@@ -16,7 +16,7 @@ export function showTopics({ topics, topicCount, reports }, rate, empty) {
     ["WAL profile", (topic) => profileLabel(topic.walProfile)],
     ["Partitions", (topic) => count(topic.partitions), "number"],
     ["Replicas", (topic) => count(topic.replicas), "number"],
-    ["On disks", (topic) => bytes(sizes.get(topic.name)), "number"],
+    ["On disks", (topic) => bytes(silent.length ? NaN : sizes.get(topic.name)), "number"],
     ...(isTiered ? [["In the tier", (topic) => bytes(topic.tierBytes ?? NaN), "number"]] : []),
     ["In/s", (topic) => count(rate(topic.name, "producedRecords")), "number"],
     ["Out/s", (topic) => count(rate(topic.name, "fetchedRecords")), "number"],
@@ -25,15 +25,15 @@ export function showTopics({ topics, topicCount, reports }, rate, empty) {
   fill("topics", internalLast, columns, { total: topicCount, empty });
 }
 
-export function showTopic({ summary, profile, settings, partitions, groups, moreGroups }, page) {
+export function showTopic({ summary, profile, settings, partitions, groups, moreGroups, silentBrokers }, page) {
   fillTiles("topic-tiles", [
     ["Partitions", count(summary.partitions)],
     ["Replicas", count(summary.replicas)],
     ["WAL profile", profileLabel(summary.walProfile)],
-    ["Groups", count(groups.length + moreGroups)],
+    ["Groups", count(silentBrokers.length ? NaN : groups.length + moreGroups)],
     ...(summary.tierBytes === null ? [] : [["In the tier", bytes(summary.tierBytes)]]),
   ]);
-  showGroups("topic-groups", groups, moreGroups, "No group reads this topic.");
+  showGroups("topic-groups", groups, moreGroups, silentBrokers, "No group reads this topic.");
 
   const columns = [
     ["Partition", (p) => `${p.partition}`],

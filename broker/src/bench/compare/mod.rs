@@ -93,7 +93,7 @@ async fn drive(args: &CompareArgs, cases: &[Case]) -> Result<Vec<Verdict>> {
     let began = now_ms();
     // The last topic is not compared. `one_round` uses it to detect the end of compaction, since it is compacted last.
     let topics = [cases, &[cases::sentinel()]].concat();
-    let server = Server { bootstrap: args.reference.clone(), client_config: None };
+    let server = Server { bootstrap: Some(args.reference.clone()), client_config: None };
     let (mut reference, mut broker) = tokio::try_join!(
         Side::open("the reference", &server, &topics),
         Side::open("the broker", &args.server, &topics)

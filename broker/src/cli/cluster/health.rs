@@ -17,6 +17,8 @@ use crate::cli::{Server, count};
 
 /// A broker that hangs must not keep a check waiting for the client's usual timeouts.
 const CHECK_LIMIT: Duration = Duration::from_secs(20);
+/// The first check gets this time even with a shorter `--wait`. It is enough to find the brokers that do not answer.
+const FIRST_CHECK_LIMIT: Duration = Duration::from_secs(5);
 const CHECK_PAUSE: Duration = Duration::from_millis(250);
 /// The user learns what the command waits for after this time, and then each time that it has doubled.
 const FIRST_NOTE_AFTER: Duration = Duration::from_secs(3);
@@ -63,16 +65,25 @@ impl Health {
 pub async fn run(server: &Server, args: &HealthArgs, out: &mut impl Write) -> Result<()> {
     let began = Instant::now();
     let mut note_after = FIRST_NOTE_AFTER;
-    let mut health = check(server, args).await?;
+    let limit = args.wait.map_or(CHECK_LIMIT, |wait| wait.clamp(FIRST_CHECK_LIMIT, CHECK_LIMIT));
+    let mut health = check(server, args, limit).await?;
+
+    let left = || args.wait.unwrap_or_default().saturating_sub(began.elapsed());
     while let Some(problem) = health.problems.first()
-        && args.wait.is_some_and(|limit| began.elapsed() < limit)
+        && !left().is_zero()
     {
         if began.elapsed() >= note_after {
             note_wait(&problem.message);
             note_after = 2 * began.elapsed();
         }
-        sleep(CHECK_PAUSE).await;
-        health = check(server, args).await?;
+        let next_check = async {
+            sleep(CHECK_PAUSE).await;
+            check(server, args, CHECK_LIMIT).await
+        };
+        // At the deadline, the last complete check counts.
+        if let Ok(checked) = timeout(left(), next_check).await {
+            health = checked?;
+        }
     }
 
     health.print(args.json, out)?;
@@ -81,15 +92,15 @@ pub async fn run(server: &Server, args: &HealthArgs, out: &mut impl Write) -> Re
 }
 
 /// Fails only for what waiting does not mend, such as a wrong password.
-async fn check(server: &Server, args: &HealthArgs) -> Result<Health, ClientError> {
+async fn check(server: &Server, args: &HealthArgs, limit: Duration) -> Result<Health, ClientError> {
     let ask = async { Status::of(&mut server.connect().await?).await };
-    let status = match timeout(CHECK_LIMIT, ask).await {
+    let status = match timeout(limit, ask).await {
         Ok(Ok(status)) => status,
         Ok(Err(error)) if error.is_transient() => {
             return Ok(Health::unreachable(format!("{:#}", anyhow::Error::from(error))));
         }
         Ok(Err(error)) => return Err(error),
-        Err(_) => return Ok(Health::unreachable(format!("no answer within {} s", CHECK_LIMIT.as_secs()))),
+        Err(_) => return Ok(Health::unreachable(format!("no answer within {} s", limit.as_secs()))),
     };
 
     let facts = status.facts();

@@ -8,6 +8,7 @@ use anyhow::Result;
 use chronik_client::readable;
 
 use crate::cli::count;
+use crate::cli::retry::{LONG_WAIT, note_wait};
 
 /// How long a command waits without a response from the cluster, for example while a controller is elected.
 const NO_RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -20,11 +21,18 @@ pub struct Meter {
     /// How many bytes were left, and when.
     samples: VecDeque<(Duration, u64)>,
     next_line: Duration,
+    /// Whether the user knows that the last polls have failed.
+    has_noted_failure: bool,
 }
 
 impl Meter {
     pub fn new() -> Meter {
-        Meter { started: Instant::now(), samples: VecDeque::new(), next_line: Duration::from_secs(1) }
+        Meter {
+            started: Instant::now(),
+            samples: VecDeque::new(),
+            next_line: Duration::from_secs(1),
+            has_noted_failure: false,
+        }
     }
 
     pub async fn pause(&self) {
@@ -33,9 +41,14 @@ impl Meter {
     }
 
     /// Ignores a failed poll, unless the last response is older than [`NO_RESPONSE_TIMEOUT`].
-    pub fn tolerate(&self, error: anyhow::Error) -> Result<()> {
+    pub fn tolerate(&mut self, error: anyhow::Error) -> Result<()> {
         let answered = self.samples.back().map_or(Duration::ZERO, |(at, _)| *at);
-        if self.started.elapsed() - answered < NO_RESPONSE_TIMEOUT {
+        let waited = self.started.elapsed() - answered;
+        if waited >= LONG_WAIT && !std::mem::replace(&mut self.has_noted_failure, true) {
+            note_wait(&format_args!("{error:#}"));
+        }
+
+        if waited < NO_RESPONSE_TIMEOUT {
             Ok(())
         } else {
             Err(error.context("cannot read the progress; the operation continues in the cluster"))
@@ -44,6 +57,7 @@ impl Meter {
 
     /// Records the remaining work, and prints it if a line is due. `cause` is one of the reasons for waiting.
     pub fn report(&mut self, partitions: usize, bytes: u64, cause: &str, out: &mut impl Write) -> Result<()> {
+        self.has_noted_failure = false;
         let now = self.started.elapsed();
         let left = self.bytes_left(now, bytes);
         if now >= self.next_line {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::Result;
 use chronik_client::{
     BrokerFacts, Client, ClientError, FenceReport, Members, Partition, Quorum, Resource, ResponseError,
-    Topic, error_name,
+    Topic, Voters, error_name,
 };
 use chronik_cluster_peer::message::monitoring::TierReport;
 use chronik_logic_data::health::{ClusterFacts, Condition, Fault};
@@ -19,7 +19,7 @@ use tokio::time::timeout;
 
 use super::admin::AdminOptions;
 use super::reassignments::topics_without_copies;
-use crate::cli::{Table, is_refused};
+use crate::cli::{Table, is_refused, unless_deleted};
 
 /// The status must not wait for an admin server behind a firewall.
 const ADMIN_TIMEOUT: Duration = Duration::from_secs(1);
@@ -56,6 +56,7 @@ pub(super) struct Status {
     fences: Vec<FenceReport>,
     /// An error if there is no active controller, or it cannot be reached. The rest of the status is still shown then.
     pub quorum: Result<Quorum, ClientError>,
+    voters: Option<Voters>,
     /// Details that Kafka's protocol does not provide; `None` if no admin server can be reached.
     details: Option<Cluster>,
     /// Each broker's report on the tier.
@@ -64,6 +65,7 @@ pub(super) struct Status {
     /// The number of partitions that each broker leads.
     led: BTreeMap<i32, usize>,
     offline: Vec<(String, i32)>,
+    unknown: Vec<(String, i32)>,
     under_replicated: Vec<(String, i32)>,
     below_min_isr: Vec<(String, i32)>,
     /// Topics with a partition that has only one replica.
@@ -82,6 +84,7 @@ impl Status {
             answered => answered,
         };
         client.set_retry_limit(usual);
+        let voters = if quorum.is_ok() { client.voters().await? } else { None };
 
         // A broker answers only once it has caught up, so the partitions are read last. Only a controller knows which replicas are
         // being added.
@@ -96,17 +99,22 @@ impl Status {
             brokers,
             fences: Vec::new(),
             quorum,
+            voters,
             details: None,
             tier: BTreeMap::new(),
             partitions: topics.iter().map(|topic| topic.partitions.len()).sum(),
             led: BTreeMap::new(),
             offline: Vec::new(),
+            unknown: Vec::new(),
             under_replicated: Vec::new(),
             below_min_isr: Vec::new(),
             unreplicated: BTreeSet::new(),
         };
         for topic in &topics {
-            status.add(topic, min_isr(client, topic).await?);
+            match unless_deleted(min_isr(client, topic).await)? {
+                Some(min_isr) => status.add(topic, min_isr),
+                None => status.partitions -= topic.partitions.len(),
+            }
         }
         Ok(status)
     }
@@ -126,6 +134,9 @@ impl Status {
             match partition.leader {
                 Some(leader) => *self.led.entry(leader).or_default() += 1,
                 None => self.offline.push(name()),
+            }
+            if is_unknown(partition, &self.brokers) {
+                self.unknown.push(name());
             }
             if is_under_replicated(partition) {
                 self.under_replicated.push(name());
@@ -152,8 +163,10 @@ impl Status {
     pub fn facts(&self) -> ClusterFacts {
         ClusterFacts {
             has_controller: self.quorum.is_ok(),
+            voters: self.voters,
             brokers: self.brokers.iter().map(|facts| self.with_details(*facts)).collect(),
             offline_partitions: self.offline.len(),
+            unknown_partitions: self.unknown.len(),
             partitions_under_min_isr: self.below_min_isr.len(),
             under_replicated_partitions: self.under_replicated.len(),
         }
@@ -175,12 +188,20 @@ impl Status {
     }
 
     fn state(&self, facts: BrokerFacts) -> String {
-        let Condition { impairment, is_drained, .. } = facts.condition;
-        let state = if facts.is_down { "fenced" } else { impairment.map_or("ready", Impairment::name) };
+        let Condition { impairment, is_drained, fenced_partitions } = facts.condition;
+        let state = match facts.faults().first() {
+            Some(Fault::Down) => "fenced",
+            Some(Fault::Silent) => "silent",
+            _ => impairment.map_or("ready", Impairment::name),
+        };
+        let has_lost_records = (fenced_partitions > 0).then_some(",fenced-partitions");
         let cordoned = self.details_of(facts.id).filter(|broker| broker.cordoned);
         let cordon =
             cordoned.map(|broker| if broker.decommissioning { ",decommissioning" } else { ",cordoned" });
-        [Some(state), is_drained.then_some(",drained"), cordon].into_iter().flatten().collect()
+        [Some(state), has_lost_records, is_drained.then_some(",drained"), cordon]
+            .into_iter()
+            .flatten()
+            .collect()
     }
 
     /// All brokers, and controllers that are not brokers.
@@ -188,8 +209,8 @@ impl Status {
         let quorum = self.quorum.as_ref().map(|quorum| quorum.replicas.as_slice()).unwrap_or_default();
         let brokers = self.members.brokers.iter().zip(self.facts().brokers).map(|((broker, _), facts)| {
             let state = self.state(facts);
-            let led = self.led.get(&broker.id).copied().unwrap_or(0);
-            (broker.id, Some(broker.address.as_str()), broker.rack.as_deref(), Some(state), Some(led))
+            let led = (!facts.is_silent()).then(|| self.led.get(&broker.id).copied().unwrap_or(0));
+            (broker.id, Some(broker.address.as_str()), broker.rack.as_deref(), Some(state), led)
         });
 
         let is_broker = |id: i32| self.members.brokers.iter().any(|(broker, _)| broker.id == id);
@@ -243,7 +264,10 @@ impl Status {
             );
             return problems;
         };
-        let is_lost = |id: i32| self.brokers.iter().any(|facts| facts.id == id && facts.is_down);
+        problems.extend(self.voters.and_then(Voters::problem).map(|problem| problem.message));
+
+        let is_lost =
+            |id: i32| self.brokers.iter().any(|facts| facts.id == id && (facts.is_down || facts.is_silent()));
         let voters = quorum.replicas.iter().filter(|replica| replica.votes).count();
         let lost = quorum.replicas.iter().filter(|replica| replica.votes && is_lost(replica.id)).count();
         let majority = voters / 2 + 1;
@@ -309,6 +333,7 @@ impl Status {
             "nodes": self.brokers("NODE").json(),
             "partitions": self.partitions,
             "offline": names(&self.offline),
+            "unknown": names(&self.unknown),
             "under_replicated": names(&self.under_replicated),
             "below_min_isr": names(&self.below_min_isr),
             "waiting_for_tier": self.waiting_for_tier().0,
@@ -345,6 +370,7 @@ impl Status {
     fn show_partitions(&self, out: &mut impl Write) -> Result<()> {
         let unhealthy = [
             ("offline", &self.offline),
+            ("in an unknown state", &self.unknown),
             ("under-replicated", &self.under_replicated),
             ("below min.insync.replicas", &self.below_min_isr),
         ];
@@ -387,6 +413,12 @@ fn short(error: &ClientError) -> String {
         ClientError::Refused(refusal) => error_name(refusal.code),
         other => other.to_string(),
     }
+}
+
+/// Whether the metadata is no evidence for a partition that has a leader.
+pub fn is_unknown(partition: &Partition, brokers: &[BrokerFacts]) -> bool {
+    let is_silent = |id: &i32| brokers.iter().any(|facts| facts.id == *id && facts.is_silent());
+    partition.leader.is_some() && partition.isr.iter().any(is_silent)
 }
 
 fn is_under_replicated(partition: &Partition) -> bool {
@@ -456,11 +488,13 @@ mod tests {
                 committed: 5,
                 replicas: vec![replica(2, true, Some(0)), replica(7, true, Some(4)), replica(3, false, None)],
             }),
+            voters: None,
             details: None,
             tier: BTreeMap::new(),
             partitions: 10,
             led: BTreeMap::new(),
             offline: Vec::new(),
+            unknown: Vec::new(),
             under_replicated: Vec::new(),
             below_min_isr: Vec::new(),
             unreplicated: BTreeSet::new(),
@@ -528,6 +562,22 @@ ID  ADDRESS    RACK  STATE   LEADS  QUORUM      LAG
         );
         status.quorum = Ok(Quorum { leader: 2, committed: 5, replicas: [1, 2, 3, 4, 5].map(replica).into() });
         assert_eq!(status.problems().len(), 1);
+    }
+
+    #[test]
+    fn nothing_of_a_silent_broker_is_shown_as_good() {
+        let mut status = status();
+        status.brokers[1].has_answered = false;
+        let partitions =
+            vec![partition(0, Some(2), &[2]), partition(1, Some(1), &[1, 2]), partition(2, Some(1), &[1])];
+        status.add(&Topic { name: "u".to_owned(), id: uuid::Uuid::nil(), internal: false, partitions }, 0);
+
+        let shown = status.json();
+        assert_eq!(
+            (&shown["nodes"][1]["state"], &shown["nodes"][1]["leads"]),
+            (&json!("silent"), &Value::Null)
+        );
+        assert_eq!(status.unknown, [("u".to_owned(), 0), ("u".to_owned(), 1)]);
     }
 
     #[test]

@@ -21,7 +21,7 @@ use clap::Args;
 use self::compare::{Cleanup, Difference, Pair};
 use self::reader::Replicas;
 use crate::cli::retry::Optional;
-use crate::cli::{count, find_topic};
+use crate::cli::{count, find_topic, unless_deleted};
 
 /// The maximum size of one fetch.
 const FETCH_BYTES: u64 = 1 << 20;
@@ -160,6 +160,8 @@ enum Verdict {
     Equal,
     Unverified,
     Different,
+    /// The topic was deleted meanwhile, and is left out.
+    Deleted,
 }
 
 async fn verify_topic(
@@ -176,6 +178,7 @@ async fn verify_topic(
 
     for partition in &topic.partitions {
         match verify_partition(source, topic, partition, &cleanup, wait, &mut findings.failing).await? {
+            Verdict::Deleted => break,
             Verdict::Different => findings.different += 1,
             Verdict::Unverified => findings.unverified += 1,
             Verdict::Equal if partition.replicas.len() < 2 => findings.single += 1,
@@ -234,6 +237,9 @@ async fn report(
     let Difference { offset, what } = match compared {
         Ok(None) => return Ok(Verdict::Equal),
         Ok(Some(difference)) => difference,
+        Err(_) if matches!(unless_deleted(source.client.topic(&topic.name).await), Ok(None)) => {
+            return Ok(Verdict::Deleted);
+        }
         Err(error) => {
             writeln!(source.out, "{name}: brokers {first} and {other} not compared: {error:#}")?;
             return Ok(Verdict::Unverified);

@@ -7,7 +7,8 @@ use chronik_client::{Batch, Record};
 use serde_json::{Value, json};
 
 use super::poll::Printer;
-use crate::cli::{lossless, time};
+use super::template::Template;
+use crate::cli::{escape, lossless, time};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub enum Format {
@@ -21,28 +22,33 @@ pub enum Format {
     Lossless,
 }
 
-pub struct FormatPrinter<W> {
-    pub format: Format,
-    /// Whether several topics are read.
-    pub shows_topics: bool,
-    pub out: W,
+pub enum FormatPrinter {
+    Named {
+        format: Format,
+        /// Whether several topics are read.
+        shows_topics: bool,
+    },
+    Template(Template),
 }
 
-impl<W: Write> Printer for FormatPrinter<W> {
-    fn print(&mut self, at: (&str, i32), _: &Batch, record: &Record) -> io::Result<()> {
-        self.show(at, record)
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        self.out.flush()
+impl Printer for FormatPrinter {
+    fn print(&self, out: &mut Vec<u8>, at: (&str, i32), _: &Batch, record: &Record) -> io::Result<()> {
+        self.write(out, at, record)
     }
 }
 
-impl<W: Write> FormatPrinter<W> {
-    pub fn show(&mut self, (topic, partition): (&str, i32), record: &Record) -> io::Result<()> {
-        let out = &mut self.out;
-        let shown_topic = self.shows_topics.then_some(topic);
-        match self.format {
+impl FormatPrinter {
+    pub fn write(
+        &self,
+        out: &mut Vec<u8>,
+        (topic, partition): (&str, i32),
+        record: &Record,
+    ) -> io::Result<()> {
+        let (format, shown_topic) = match self {
+            FormatPrinter::Named { format, shows_topics } => (format, shows_topics.then_some(topic)),
+            FormatPrinter::Template(template) => return template.write(out, (topic, partition), record),
+        };
+        match format {
             Format::Value => out.write_all(record.value.as_deref().unwrap_or_default())?,
             Format::Line => write_line(out, shown_topic, partition, record)?,
             Format::Json => write_json(out, &as_json(shown_topic, partition, record).to_string())?,
@@ -89,13 +95,7 @@ fn as_json(topic: Option<&str>, partition: i32, record: &Record) -> Value {
 
 /// Escapes the few control characters that JSON allows, and that a terminal would obey.
 fn write_json(out: &mut impl Write, json: &str) -> io::Result<()> {
-    for part in json.split_inclusive(char::is_control) {
-        out.write_all(part.trim_end_matches(char::is_control).as_bytes())?;
-        if let Some(control) = part.chars().next_back().filter(|letter| letter.is_control()) {
-            write!(out, "\\u{:04x}", u32::from(control))?;
-        }
-    }
-    Ok(())
+    out.write_all(escape::one_line(json).as_bytes())
 }
 
 /// Converts bytes to text. Only invalid UTF-8 is escaped, as `\xff`.
@@ -114,7 +114,7 @@ fn plain(bytes: &Bytes) -> String {
 fn text(bytes: &Bytes) -> String {
     let mut out = String::with_capacity(bytes.len());
     for letter in plain(bytes).chars() {
-        if letter.is_control() { out.extend(letter.escape_default()) } else { out.push(letter) }
+        if escape::is_unsafe(letter) { out.extend(letter.escape_default()) } else { out.push(letter) }
     }
     out
 }
@@ -124,9 +124,9 @@ mod tests {
     use super::*;
 
     fn shown(format: Format, shows_topics: bool, record: &Record) -> String {
-        let mut printer = FormatPrinter { format, shows_topics, out: Vec::new() };
-        printer.show(("t", 3), record).unwrap();
-        String::from_utf8(printer.out).unwrap()
+        let mut out = Vec::new();
+        FormatPrinter::Named { format, shows_topics }.write(&mut out, ("t", 3), record).unwrap();
+        String::from_utf8(out).unwrap()
     }
 
     #[test]

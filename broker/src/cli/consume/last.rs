@@ -9,14 +9,15 @@ use std::ops::Range;
 
 use anyhow::Result;
 
-use super::reader::{Reader, WAIT_MS};
+use super::cursor::TopicPartition;
+use super::reader::Reader;
 
 const PROBE_BYTES: i32 = 1 << 20;
 
 /// The offset from which `bounds` has `count` records, or its start if it has fewer.
-pub async fn start(reader: &mut Reader<'_>, at: (&str, i32), bounds: Range<i64>, count: i64) -> Result<i64> {
+pub async fn start(reader: &mut Reader, at: &TopicPartition, bounds: Range<i64>, count: i64) -> Result<i64> {
     search(bounds, count, async |from: i64| {
-        let page = reader.read(at, from, PROBE_BYTES, WAIT_MS).await?;
+        let page = reader.read(at, from, PROBE_BYTES).await?;
         let mut offsets = Vec::new();
         for batch in &page.batches {
             offsets.extend(batch.records()?.iter().map(|record| record.offset));

@@ -1,7 +1,7 @@
 //! A member of a consumer group with the classic protocol, which all of Kafka's clients can share a group with.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, Result};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
@@ -21,8 +21,9 @@ use kafka_protocol::messages::{
 };
 use kafka_protocol::protocol::{Encodable, Request, StrBytes, VersionRange};
 
-use super::poll::Cursor;
-use crate::cli::retry::RETRY_PAUSE;
+use super::cursor::Position;
+use super::output::Positions;
+use crate::cli::retry::{RETRY_PAUSE, RetryTimer};
 
 /// The default assignor of Java's clients and of librdkafka.
 const ASSIGNOR: &str = "range";
@@ -40,7 +41,7 @@ pub struct Member {
     generation: i32,
     coordinator: Option<i32>,
     /// How long a request is repeated while there is no coordinator.
-    pub retry_limit: Duration,
+    retry_limit: Duration,
 }
 
 fn refusal(what: String, code: i16) -> ClientError {
@@ -48,16 +49,12 @@ fn refusal(what: String, code: i16) -> ClientError {
 }
 
 impl Member {
-    pub fn new(group: &str, topics: &[String], retry_limit: Duration) -> Member {
+    pub fn new<'a>(group: &str, topics: impl Iterator<Item = &'a str>, retry_limit: Duration) -> Member {
         // A rebalance may wait for a dead member for longer than the client waits for a response.
         let retry_limit = retry_limit.max(Duration::from_millis(REBALANCE_TIMEOUT_MS.unsigned_abs().into()));
         let group = GroupId(group.to_owned().into());
-        let topics = topics.iter().cloned().map(StrBytes::from).collect();
+        let topics = topics.map(|name| name.to_owned().into()).collect();
         Member { group, topics, id: StrBytes::new(), generation: -1, coordinator: None, retry_limit }
-    }
-
-    pub fn topics(&self) -> &[StrBytes] {
-        &self.topics
     }
 
     /// Takes part in the next rebalance, and returns the partitions that it has got, in order.
@@ -108,6 +105,19 @@ impl Member {
         self.is_current("join", synced.error_code)
     }
 
+    /// Whether the member has all partitions that are meant for it. A group with KIP-848 members hands them over one by one,
+    /// when their owners have released them.
+    pub async fn is_settled(&self, client: &mut Client) -> Result<bool> {
+        let group = client.describe_group(&self.group).await?;
+        let Some(epochs) = group.epochs else { return Ok(true) };
+        let own = group.members.iter().find(|member| member.id == *self.id);
+        let has_target = own.is_some_and(|own| {
+            let is_reached = |target: &[(String, i32)]| target.iter().all(|at| own.assigned.contains(at));
+            own.progress.as_ref().is_some_and(|progress| is_reached(&progress.target))
+        });
+        Ok(has_target && epochs.assignment == epochs.group)
+    }
+
     /// Returns false if the member has to join again.
     pub async fn heartbeat(&mut self, client: &mut Client) -> Result<bool> {
         let request = HeartbeatRequest::default()
@@ -119,16 +129,18 @@ impl Member {
     }
 
     /// Returns false if the partitions may belong to other members by now.
-    pub async fn commit(&mut self, client: &mut Client, cursors: &[Cursor]) -> Result<bool> {
-        let partition = |cursor: &Cursor| {
+    pub async fn commit(&mut self, client: &mut Client, positions: &Positions) -> Result<bool> {
+        let partition = |((_, index), position): &(&(String, i32), &Position)| {
             OffsetCommitRequestPartition::default()
-                .with_partition_index(cursor.partition)
-                .with_committed_offset(cursor.next)
-                .with_committed_leader_epoch(cursor.leader_epoch.unwrap_or(-1))
+                .with_partition_index(*index)
+                .with_committed_offset(position.next)
+                .with_committed_leader_epoch(position.leader_epoch.unwrap_or(-1))
         };
-        let topics = cursors.chunk_by(|a, b| a.topic == b.topic).map(|of_topic| {
+        let positions: Vec<_> = positions.iter().collect();
+        let topics = positions.chunk_by(|(a, _), (b, _)| a.0 == b.0).map(|of_topic| {
+            let ((topic, _), _) = of_topic[0];
             OffsetCommitRequestTopic::default()
-                .with_name(TopicName(of_topic[0].topic.clone().into()))
+                .with_name(TopicName(topic.clone().into()))
                 .with_partitions(of_topic.iter().map(partition).collect())
         });
         let request = OffsetCommitRequest::default()
@@ -139,18 +151,20 @@ impl Member {
 
         let first_error = |response: &<OffsetCommitRequest as Request>::Response| {
             let partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
-            partitions.map(|partition| partition.error_code).find(|code| *code != 0).unwrap_or(0)
+            // The offsets of a topic that has been deleted are not needed.
+            let mut codes = partitions.map(|partition| partition.error_code);
+            codes.find(|code| ![0, ResponseError::UnknownTopicOrPartition.code()].contains(code)).unwrap_or(0)
         };
         let response = self.call(client, OffsetCommitRequest::SUPPORTED, &request, first_error).await?;
         self.is_current("commit the offsets of", first_error(&response))
     }
 
-    /// A cursor for each partition with a committed offset. Its leader epoch reveals a truncation since the commit.
+    /// The position of each partition that has a committed offset.
     pub async fn committed(
         &mut self,
         client: &mut Client,
         partitions: &[(String, i32)],
-    ) -> Result<BTreeMap<(String, i32), Cursor>> {
+    ) -> Result<Positions> {
         let topics = partitions.chunk_by(|a, b| a.0 == b.0).map(|of_topic| {
             OffsetFetchRequestTopics::default()
                 .with_name(TopicName(of_topic[0].0.clone().into()))
@@ -171,20 +185,18 @@ impl Member {
         };
         check(code(&response))?;
 
-        let mut cursors = BTreeMap::new();
+        let mut positions = Positions::new();
         for topic in response.groups.iter().flat_map(|group| &group.topics) {
             for found in &topic.partitions {
                 check(found.error_code)?;
                 if found.committed_offset >= 0 {
-                    let mut cursor =
-                        Cursor::new((topic.name.as_str(), found.partition_index), found.committed_offset);
-                    cursor.leader_epoch =
-                        (found.committed_leader_epoch >= 0).then_some(found.committed_leader_epoch);
-                    cursors.insert((cursor.topic.clone(), cursor.partition), cursor);
+                    let leader_epoch = Some(found.committed_leader_epoch).filter(|epoch| *epoch >= 0);
+                    let position = Position { next: found.committed_offset, leader_epoch };
+                    positions.insert((topic.name.to_string(), found.partition_index), position);
                 }
             }
         }
-        Ok(cursors)
+        Ok(positions)
     }
 
     /// Without this, the member's partitions would get no other member until its session expires.
@@ -219,7 +231,7 @@ impl Member {
         request: &R,
         code: impl Fn(&R::Response) -> i16,
     ) -> Result<R::Response, ClientError> {
-        let began = Instant::now();
+        let mut timer = RetryTimer::start(self.retry_limit, RETRY_PAUSE);
         loop {
             let what = format!("reach the coordinator of group {}", *self.group);
             let error = match self.call_once(client, versions, request).await {
@@ -230,11 +242,11 @@ impl Member {
                 Err(error) => error,
             };
 
-            if !error.is_transient() || began.elapsed() >= self.retry_limit {
+            if !error.is_transient() {
                 return Err(error);
             }
             self.coordinator = None;
-            tokio::time::sleep(RETRY_PAUSE).await;
+            timer.pause_after(error).await?;
         }
     }
 

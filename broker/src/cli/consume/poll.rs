@@ -1,255 +1,372 @@
-//! Fetches from partitions in turn, prints their records, and knows when to stop.
+//! Reads partitions from all of their leaders at once, prints their records, and knows when to stop.
+//!
+//! Each leader has at most one [round](super::round) at a time, in a task of its own. So a broker that hangs holds up only its
+//! own partitions.
 
+use std::collections::BTreeMap;
 use std::io;
-use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
-use chronik_client::{Batch, ClientError, Record, ResponseError};
+use chronik_client::{Batch, Client, ClientError, Record, Topic};
+use tokio::task::{AbortHandle, Id, JoinSet, LocalSet};
+use tokio::time::sleep;
 
-use super::reader::{Reader, WAIT_MS};
-use crate::cli::retry::note_wait;
-use crate::cli::topics::NO_SUCH_TOPIC;
-use crate::cli::{is_refused, note};
+use super::cursor::{Cursor, End, OffsetReset, Position, Start, TopicPartition};
+use super::output::Output;
+use super::partitions::{Partition, Partitions, Progress, RETRY_PAUSE, name};
+use super::reader::{Page, Reader, WAIT};
+use super::round::{self, Fetch, Outcome, Outcomes, Wanted};
+use crate::cli::retry::{LONG_WAIT, RETRY_LIMIT, SHORT_RETRY_LIMIT, explained};
+use crate::cli::server::RESPONSE_TIMEOUT;
+use crate::cli::{note_without_blocking, some_of};
 
-const FETCH_BYTES: i32 = 4 << 20;
-/// The least time between two rounds without records.
-const IDLE_ROUND: Duration = Duration::from_millis(100);
+/// How often to look up leaders and new partitions, while no partition fails.
+const LOOK_EVERY: Duration = Duration::from_secs(1);
 
 pub trait Printer {
-    fn print(&mut self, at: (&str, i32), batch: &Batch, record: &Record) -> io::Result<()>;
-
-    fn flush(&mut self) -> io::Result<()>;
+    /// Appends a record to `out`.
+    fn print(&self, out: &mut Vec<u8>, at: (&str, i32), batch: &Batch, record: &Record) -> io::Result<()>;
 }
 
-/// Where to stop in each partition.
-#[derive(Debug, Clone, Copy)]
-pub struct End {
-    /// Whether to wait for new records, instead of stopping at the end that the partition has at first.
-    pub waits: bool,
-    pub before_offset: Option<i64>,
-    /// In milliseconds since 1970.
-    pub before_time: Option<i64>,
+/// How to read and print.
+pub struct Poller<'a> {
+    pub printer: &'a dyn Printer,
+    pub output: &'a Output,
+    pub read_committed: bool,
+    pub end: End,
+    /// `None` if an offset that is out of range is an error.
+    pub reset: Option<OffsetReset>,
+    /// Reading ends after this many records.
+    pub max: Option<u64>,
+    /// Reading ends when no record has arrived for this long.
+    pub timeout: Option<Duration>,
 }
 
-impl End {
-    pub const NEVER: End = End { waits: true, before_offset: None, before_time: None };
+/// Whether the partitions that are added to a topic are read, too.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum NewPartitions {
+    Read,
+    Ignore,
 }
 
-/// The position in a partition.
-pub struct Cursor {
-    pub topic: String,
-    pub partition: i32,
-    /// All records before this offset are printed.
-    pub next: i64,
-    end: End,
-    /// The leader epoch of the last batch that was read.
-    pub leader_epoch: Option<i32>,
-}
-
-impl Cursor {
-    pub fn new((topic, partition): (&str, i32), next: i64) -> Cursor {
-        Cursor { topic: topic.to_owned(), partition, next, end: End::NEVER, leader_epoch: None }
+impl Poller<'_> {
+    pub fn has_printed_all(&self) -> bool {
+        self.max.is_some_and(|max| self.output.records() >= max)
     }
 
-    /// Makes it stop at `end`, in a partition that has these `bounds` now.
-    pub fn until(self, end: End, bounds: &Range<i64>) -> Cursor {
-        let limits = end.before_offset.into_iter().chain((!end.waits).then_some(bounds.end));
-        Cursor { end: End { before_offset: limits.min(), ..end }, ..self }
-    }
+    /// Reads until all partitions have ended or a limit is reached, and waits for the output. The result tells which
+    /// partitions have failed. `client` is only forked.
+    pub fn read(
+        &self,
+        client: &Client,
+        starts: Vec<(TopicPartition, Start)>,
+        new_partitions: NewPartitions,
+    ) -> impl Future<Output = Result<Partitions>> {
+        let mut topics: Vec<String> = starts.iter().map(|((topic, _), _)| topic.clone()).collect();
+        topics.dedup();
+        let outage_limit = if self.end.waits { Duration::MAX } else { RETRY_LIMIT };
+        let mut polling = Polling {
+            poller: self,
+            client: client.fork(SHORT_RETRY_LIMIT),
+            topics,
+            new_partitions,
+            partitions: Partitions::new(starts, outage_limit),
+            readers: BTreeMap::new(),
+            rounds: BTreeMap::new(),
+            tasks: JoinSet::new(),
+            last_progress: Instant::now(),
+            turn: 0,
+            ends_too_early: Vec::new(),
+        };
 
-    pub fn at(&self) -> (&str, i32) {
-        (&self.topic, self.partition)
-    }
-
-    pub fn is_done(&self) -> bool {
-        self.end.before_offset.is_some_and(|end| self.next >= end)
-    }
-
-    /// Goes back if the leader lacks records that have been read, as after an unclean election. Otherwise the new
-    /// records at their offsets would be skipped. Returns whether it has gone back.
-    async fn rewind_if_truncated(&mut self, reader: &mut Reader<'_>) -> Result<bool> {
-        let Some(leader_epoch) = self.leader_epoch else { return Ok(false) };
-        let epoch_end = reader.client.epoch_end(&self.topic, self.partition, leader_epoch).await?;
-        if !(0..self.next).contains(&epoch_end) {
-            return Ok(false);
-        }
-
-        let (topic, partition) = self.at();
-        note(format_args!(
-            "{topic}-{partition} was truncated: its new leader lacks the records from offset {epoch_end} on; continuing there"
-        ));
-        self.next = epoch_end;
-        self.leader_epoch = None;
-        Ok(true)
-    }
-}
-
-/// Where a partition continues when its offset is not in the log, as with Kafka's `auto.offset.reset`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum OffsetReset {
-    Earliest,
-    Latest,
-}
-
-impl OffsetReset {
-    pub fn offset_in(self, bounds: &Range<i64>) -> i64 {
-        match self {
-            OffsetReset::Earliest => bounds.start,
-            OffsetReset::Latest => bounds.end,
+        async move {
+            LocalSet::new().run_until(polling.run()).await?;
+            polling.note_early_ends();
+            self.output.drain().await?;
+            Ok(polling.partitions)
         }
     }
 }
 
-pub struct Poller<P> {
-    printer: P,
-    printed: u64,
-    max: u64,
-    timeout: Duration,
-    last_record: Instant,
-    has_timed_out: bool,
-    /// `None` if an error of one partition ends the reading.
-    recovery: Option<OffsetReset>,
-    has_noted_wait: bool,
+/// A round that is running.
+struct Round {
+    task: AbortHandle,
+    began: Instant,
+    partitions: Vec<TopicPartition>,
 }
 
-impl<P: Printer> Poller<P> {
-    /// It is done after `max` records, or when none has arrived for `timeout_ms`.
-    pub fn new(printer: P, max: Option<u64>, timeout_ms: Option<u64>) -> Self {
-        Poller {
-            printer,
-            printed: 0,
-            max: max.unwrap_or(u64::MAX),
-            timeout: timeout_ms.map_or(Duration::MAX, Duration::from_millis),
-            last_record: Instant::now(),
-            has_timed_out: false,
-            recovery: None,
-            has_noted_wait: false,
-        }
-    }
+/// What a round returns.
+struct Ended {
+    reader: Reader,
+    outcomes: Outcomes,
+    at: Instant,
+}
 
-    /// Like Kafka's consumer, it then reads the other partitions while one is unavailable, and resets offsets that are
-    /// out of range.
-    pub fn with_recovery(self, reset: OffsetReset) -> Self {
-        Poller { recovery: Some(reset), ..self }
-    }
+/// The state of one call of [`Poller::read`].
+struct Polling<'a> {
+    poller: &'a Poller<'a>,
+    /// The original of the clients for lookups and rounds.
+    client: Client,
+    topics: Vec<String>,
+    new_partitions: NewPartitions,
+    partitions: Partitions,
+    /// The readers of the leaders that have no round now.
+    readers: BTreeMap<i32, Reader>,
+    rounds: BTreeMap<i32, Round>,
+    tasks: JoinSet<Ended>,
+    last_progress: Instant,
+    turn: u64,
+    /// The partitions that end before the offset that was asked for, with their ends.
+    ends_too_early: Vec<String>,
+}
 
-    pub fn printed(&self) -> u64 {
-        self.printed
-    }
+type Lookup = (Client, Result<Vec<Topic>, ClientError>);
 
-    pub fn is_done(&self) -> bool {
-        self.printed >= self.max || self.has_timed_out
-    }
+async fn look_up(mut client: Client, topics: Vec<String>, after: Duration) -> Lookup {
+    sleep(after).await;
+    let names: Vec<&str> = topics.iter().map(String::as_str).collect();
+    let found = client.existing_topics(&names).await;
+    (client, found)
+}
 
-    /// Leaves out the time that finding the partitions has taken.
-    pub fn restart_timeout(&mut self) {
-        self.last_record = Instant::now();
-    }
+impl Polling<'_> {
+    async fn run(&mut self) -> Result<()> {
+        let (client, found) =
+            look_up(self.client.fork(SHORT_RETRY_LIMIT), self.topics.clone(), Duration::ZERO).await;
+        self.partitions.update(&found?);
+        self.last_progress = Instant::now();
+        let mut lookup = tokio::task::spawn_local(look_up(client, self.topics.clone(), RETRY_PAUSE));
 
-    pub fn flush(&mut self) -> io::Result<()> {
-        self.printer.flush()
-    }
-
-    /// Fetches once from each partition that has not reached its end.
-    pub async fn poll(&mut self, reader: &mut Reader<'_>, cursors: &mut [Cursor]) -> Result<()> {
-        let began = Instant::now();
-        let is_alone = cursors.len() == 1;
-        let mut has_advanced = false;
-        for cursor in cursors.iter_mut().filter(|cursor| !cursor.is_done()) {
-            // Waiting for new records in one partition would hold up the others.
-            let wait_ms = if !cursor.end.waits || is_alone { WAIT_MS } else { 0 };
-            let left_ms = self.timeout.saturating_sub(self.last_record.elapsed()).as_millis();
-            let before = cursor.next;
-            let wait_ms = wait_ms.min(i32::try_from(left_ms).unwrap_or(i32::MAX));
-            match self.recovery {
-                Some(reset) => self.advance_or_recover(reader, cursor, wait_ms, reset).await?,
-                None => self.advance(reader, cursor, wait_ms).await?,
-            }
-            self.flush()?;
-            has_advanced |= cursor.next != before || cursor.is_done();
-            if self.is_done() {
+        while !self.poller.has_printed_all() && !self.partitions.open.is_empty() {
+            if self.has_timed_out() {
+                self.partitions.give_up_unanswered(self.last_progress);
                 break;
             }
-        }
+            self.start_rounds();
 
-        if has_advanced {
-            self.restart_timeout();
-        } else if self.last_record.elapsed() >= self.timeout {
-            self.has_timed_out = true;
-        } else {
-            tokio::time::sleep(IDLE_ROUND.saturating_sub(began.elapsed())).await;
+            tokio::select! {
+                Some(ended) = self.tasks.join_next_with_id() => match ended {
+                    Ok((id, ended)) => self.finish_round(id, ended).await?,
+                    Err(_aborted) => {}
+                },
+                looked_up = &mut lookup => {
+                    let (client, found) = looked_up?;
+                    self.update_leaders(&found?);
+                    let pause = if self.partitions.has_outages() { RETRY_PAUSE } else { LOOK_EVERY };
+                    lookup = tokio::task::spawn_local(look_up(client, self.topics.clone(), pause));
+                }
+                error = self.poller.output.failure() => return Err(error.into()),
+                () = sleep(RETRY_PAUSE) => {}
+            }
         }
         Ok(())
     }
 
-    async fn advance_or_recover(
-        &mut self,
-        reader: &mut Reader<'_>,
-        cursor: &mut Cursor,
-        wait_ms: i32,
-        reset: OffsetReset,
-    ) -> Result<()> {
-        let usual = reader.client.set_retry_limit(Duration::ZERO);
-        let result = self.advance(reader, cursor, wait_ms).await;
-        reader.client.set_retry_limit(usual);
+    /// How long the next record may still take.
+    fn time_left(&self) -> Duration {
+        self.poller.timeout.unwrap_or(Duration::MAX).saturating_sub(self.last_progress.elapsed())
+    }
 
-        match result.as_ref().err().and_then(|error| error.downcast_ref::<ClientError>()) {
-            // A leader may not know a new partition yet.
-            Some(error) if error.is_transient() || is_refused(error, NO_SUCH_TOPIC) => {
-                if !std::mem::replace(&mut self.has_noted_wait, true) {
-                    note_wait(error);
-                }
-                Ok(())
+    /// Whether a partition has been asked in vain since the last record.
+    fn is_idle(&self, partition: &Partition) -> bool {
+        partition.idle_at.is_some_and(|at| at >= self.last_progress)
+    }
+
+    /// Even with a short timeout, each leader gets a few seconds for one answer.
+    fn has_timed_out(&self) -> bool {
+        let Some(timeout) = self.poller.timeout else { return false };
+        let all_are_idle =
+            || self.rounds.is_empty() && self.partitions.open.values().all(|p| self.is_idle(p));
+        let waited = self.last_progress.elapsed();
+        waited >= timeout && (waited >= timeout.saturating_add(LONG_WAIT) || all_are_idle())
+    }
+
+    fn update_leaders(&mut self, topics: &[Topic]) {
+        if self.new_partitions == NewPartitions::Read {
+            self.partitions.add_new(topics);
+        }
+        self.partitions.update(topics);
+        self.partitions.note_outages();
+
+        // A broker that hangs would keep its former partitions until the request's timeout.
+        self.rounds.retain(|leader, round| {
+            let has_moved = |at| self.partitions.open.get(at).is_none_or(|now| now.leader != Some(*leader));
+            let is_outdated = round.partitions.iter().any(has_moved);
+            if is_outdated {
+                round.task.abort();
             }
-            Some(error) if is_out_of_range(error) => {
-                cursor.next = reset.offset_in(&reader.bounds(cursor.at()).await?);
-                cursor.leader_epoch = None;
-                note(format_args!("{error}; continuing at offset {}", cursor.next));
-                Ok(())
+            !is_outdated
+        });
+    }
+
+    fn start_rounds(&mut self) {
+        let has_time = !self.time_left().is_zero();
+        let mut by_leader: BTreeMap<i32, Vec<(u64, TopicPartition)>> = BTreeMap::new();
+        for (at, partition) in &self.partitions.open {
+            if let Some(leader) = partition.leader
+                && !self.rounds.contains_key(&leader)
+                && partition.is_due()
+                && (has_time || !self.is_idle(partition))
+            {
+                by_leader.entry(leader).or_default().push((partition.turn, at.clone()));
             }
-            _ => result,
+        }
+
+        for (leader, mut partitions) in by_leader {
+            partitions.sort();
+            self.start_round(leader, partitions.into_iter().map(|(_, at)| at));
         }
     }
 
-    async fn advance(&mut self, reader: &mut Reader<'_>, cursor: &mut Cursor, wait_ms: i32) -> Result<()> {
-        let page = reader.read(cursor.at(), cursor.next, FETCH_BYTES, wait_ms).await;
-        let may_be_truncated = match &page {
-            Ok(page) => page.leader_epoch > cursor.leader_epoch,
-            Err(error) => error.downcast_ref().is_some_and(is_out_of_range),
+    /// Locates the partitions that need it, or else fetches.
+    fn start_round(&mut self, leader: i32, partitions: impl Iterator<Item = TopicPartition>) {
+        let mut starts = Vec::new();
+        let mut positions = Vec::new();
+        for at in partitions {
+            match self.partitions.open[&at].progress {
+                Progress::At(start) => starts.push((at, start)),
+                Progress::Located(cursor) => {
+                    let topic_id = self.partitions.topic_id(&at.0);
+                    positions.push(Wanted { at, topic_id, position: cursor.position });
+                }
+            }
+        }
+        let partitions = if starts.is_empty() {
+            positions.iter().map(|wanted| wanted.at.clone()).collect()
+        } else {
+            starts.iter().map(|(at, _)| at.clone()).collect()
         };
-        if may_be_truncated && cursor.rewind_if_truncated(reader).await? {
-            return Ok(());
+
+        let mut reader = self.readers.remove(&leader).unwrap_or_else(|| self.new_reader());
+        let Poller { end, reset, .. } = *self.poller;
+        let fetch = Fetch { leader, partitions: positions, wait: WAIT.min(self.time_left()), reset };
+        let task = self.tasks.spawn_local(async move {
+            let round = async {
+                if starts.is_empty() {
+                    fetch.run(&mut reader).await
+                } else {
+                    round::locate(&mut reader, starts, end).await
+                }
+            };
+            let outcomes = explained(format!("no answer from broker {leader}"), round).await;
+            Ended { reader, outcomes, at: Instant::now() }
+        });
+        self.rounds.insert(leader, Round { task, began: Instant::now(), partitions });
+    }
+
+    fn new_reader(&self) -> Reader {
+        let mut client = self.client.fork(RESPONSE_TIMEOUT);
+        // Each partition is retried by itself.
+        client.set_retry_limit(Duration::ZERO);
+        Reader { client, read_committed: self.poller.read_committed }
+    }
+
+    async fn finish_round(&mut self, task: Id, ended: Ended) -> Result<()> {
+        // A round that became outdated after its end is not among them.
+        let running = self.rounds.extract_if(.., |_, round| round.task.id() == task).next();
+        let Some((leader, round)) = running else { return Ok(()) };
+        self.readers.insert(leader, ended.reader);
+
+        let outcomes = ended.outcomes.unwrap_or_else(|error| {
+            let error = error.into();
+            for at in &round.partitions {
+                self.partitions.fail(at, &error, round.began..ended.at);
+            }
+            Vec::new()
+        });
+        let mut has_progressed = false;
+        for (at, outcome) in outcomes {
+            match async { self.apply(&at, outcome?, round.began).await }.await {
+                Ok(has_moved) => has_progressed |= has_moved,
+                Err(error) if error.is::<io::Error>() => return Err(error),
+                Err(error) => self.partitions.fail(&at, &error, round.began..ended.at),
+            }
         }
 
-        let page = page?;
-        let wanted = cursor.next..cursor.end.before_offset.unwrap_or(i64::MAX);
+        self.poller.output.flush().await?;
+        // The wait for the output does not count against the timeout.
+        if has_progressed {
+            self.last_progress = Instant::now();
+        }
+        Ok(())
+    }
+
+    /// Prints the records of an outcome, and moves the partition's cursor. Returns whether it has moved.
+    async fn apply(&mut self, at: &TopicPartition, outcome: Outcome, began: Instant) -> Result<bool> {
+        self.partitions.succeed(at);
+        let Some(partition) = self.partitions.open.get_mut(at) else { return Ok(false) };
+        let cursor = match (outcome, &partition.progress) {
+            (Outcome::Located(cursor), _) => {
+                if !self.poller.end.waits
+                    && self.poller.end.before_offset.is_some_and(|end| cursor.end_offset < end)
+                {
+                    self.ends_too_early.push(format!("{} at {}", name(at), cursor.end_offset));
+                }
+                cursor
+            }
+            (Outcome::Moved(next), Progress::Located(cursor)) => {
+                Cursor { position: Position { next, leader_epoch: None }, ..*cursor }
+            }
+            (Outcome::Fetched(page), Progress::Located(cursor)) if page.next > cursor.position.next => {
+                self.turn += 1;
+                partition.turn = self.turn;
+                self.poller.print(at, *cursor, &page).await?
+            }
+            _ => {
+                partition.idle_at = Some(began);
+                return Ok(false);
+            }
+        };
+
+        self.poller.output.skip_to(at, cursor.position);
+        partition.progress = Progress::Located(cursor);
+        if cursor.is_done() {
+            self.partitions.open.remove(at);
+        }
+        Ok(true)
+    }
+
+    /// A copy of lost records from a backup that ends too early would otherwise look complete.
+    fn note_early_ends(&self) {
+        if let Some(end) = self.poller.end.before_offset.filter(|_| !self.ends_too_early.is_empty()) {
+            let ends = some_of(self.ends_too_early.iter().map(String::as_str));
+            note_without_blocking(format_args!(
+                "Not all offsets before {end} can be read. The records end in {ends}."
+            ));
+        }
+    }
+}
+
+impl Poller<'_> {
+    /// Prints the records of a page that are before the end, and returns the cursor after them.
+    async fn print(&self, at: &TopicPartition, mut cursor: Cursor, page: &Page) -> Result<Cursor> {
+        let wanted = cursor.position.next..cursor.end_offset;
+        let mut left = self.max.map_or(u64::MAX, |max| max.saturating_sub(self.output.records()));
+        let mut formatted = Vec::new();
         for batch in &page.batches {
             for record in batch.records()?.iter().filter(|record| wanted.contains(&record.offset)) {
-                if cursor.end.before_time.is_some_and(|time| record.timestamp >= time) {
-                    cursor.end.before_offset = Some(cursor.next);
-                    return Ok(());
+                if left == 0 {
+                    return Ok(cursor);
+                }
+                if self.end.before_time.is_some_and(|time| record.timestamp >= time) {
+                    return Ok(Cursor { end_offset: cursor.position.next, ..cursor });
                 }
 
-                self.printer.print(cursor.at(), batch, record)?;
-                self.printed += 1;
-                cursor.next = record.offset + 1;
-                cursor.leader_epoch = Some(batch.leader_epoch);
-                if self.is_done() {
-                    return Ok(());
-                }
+                formatted.clear();
+                self.printer.print(&mut formatted, (&at.0, at.1), batch, record)?;
+                cursor.position =
+                    Position { next: record.offset + 1, leader_epoch: Some(batch.leader_epoch) };
+                self.output.print(&formatted, at, cursor.position).await?;
+                left -= 1;
             }
         }
 
         // A group commits this position, so it must not pass records that were left out.
-        cursor.next = page.next.min(wanted.end);
-        if cursor.next == page.next {
-            cursor.leader_epoch = page.leader_epoch.or(cursor.leader_epoch);
+        cursor.position.next = page.next.min(wanted.end);
+        if cursor.position.next == page.next {
+            cursor.position.leader_epoch = page.leader_epoch.or(cursor.position.leader_epoch);
         }
-        Ok(())
+        Ok(cursor)
     }
-}
-
-fn is_out_of_range(error: &ClientError) -> bool {
-    is_refused(error, ResponseError::OffsetOutOfRange.code())
 }

@@ -1,21 +1,23 @@
 //! Reads the records of partitions that are to be printed.
 
 use std::ops::Range;
+use std::time::Duration;
 
 use anyhow::{Context, Result};
-use chronik_client::{Batch, Client, Position, batches};
+use chronik_client::{Batch, Client, ClientError, Position, ReplicaFetched, batches};
 
+use super::cursor::TopicPartition;
 use crate::cli::aborted::Aborted;
 
-/// How long a fetch waits for records, in milliseconds: for new ones, or for those in the tier.
-pub const WAIT_MS: i32 = 500;
+/// How long a fetch waits for records: for new ones, or for those in the tier.
+pub const WAIT: Duration = Duration::from_millis(500);
 
-pub struct Reader<'a> {
-    pub client: &'a mut Client,
+pub struct Reader {
+    pub client: Client,
     pub read_committed: bool,
 }
 
-/// The result of one fetch.
+/// The result of one fetch in one partition.
 pub struct Page {
     /// Without markers and what the isolation level hides. The first may begin before the requested offset.
     pub batches: Vec<Batch>,
@@ -25,29 +27,50 @@ pub struct Page {
     pub leader_epoch: Option<i32>,
 }
 
-impl Reader<'_> {
+impl Reader {
     /// The offsets that can be read now.
-    pub async fn bounds(&mut self, (topic, partition): (&str, i32)) -> Result<Range<i64>> {
-        let start = self.client.list_offset(topic, partition, Position::Earliest).await?;
+    pub async fn bounds(&mut self, (topic, partition): &TopicPartition) -> Result<Range<i64>> {
+        let start = self.client.list_offset(topic, *partition, Position::Earliest).await?;
         let end = if self.read_committed {
-            self.client.stable_offset(topic, partition).await?
+            self.client.stable_offset(topic, *partition).await?
         } else {
-            self.client.list_offset(topic, partition, Position::Latest).await?
+            self.client.list_offset(topic, *partition, Position::Latest).await?
         };
         Ok(start..end.max(start))
     }
 
-    pub async fn read(
-        &mut self,
-        (topic, partition): (&str, i32),
-        from: i64,
-        bytes_max: i32,
-        wait_ms: i32,
-    ) -> Result<Page> {
-        let read_committed = self.read_committed;
+    /// Fetches from one partition.
+    pub async fn read(&mut self, at: &TopicPartition, from: i64, bytes_max: i32) -> Result<Page> {
+        let wait_ms = WAIT.as_millis() as i32;
         let answer =
-            self.client.fetch_isolated((topic, partition), from, bytes_max, wait_ms, read_committed).await?;
+            self.client.fetch_isolated((&at.0, at.1), from, bytes_max, wait_ms, self.read_committed).await?;
+        let stable = answer.last_stable_offset;
+        let mut page = Page::of(at, from, answer)?;
+        self.skip_gap(at, from, stable, &mut page).await?;
+        Ok(page)
+    }
 
+    /// Moves an empty page to the last stable offset, if compaction has left nothing up to an open transaction.
+    pub async fn skip_gap(
+        &mut self,
+        at: &TopicPartition,
+        from: i64,
+        stable: i64,
+        page: &mut Page,
+    ) -> Result<()> {
+        if self.read_committed && page.next == from && from < stable {
+            // A broker returns the first batch whatever the limit.
+            let later = self.client.fetch(&at.0, at.1, from, 1, 0).await?;
+            if batches(later.records).next().transpose()?.is_some_and(|batch| batch.base_offset >= stable) {
+                page.next = stable;
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Page {
+    pub fn of((topic, partition): &TopicPartition, from: i64, answer: ReplicaFetched) -> Result<Page> {
         let mut aborted = Aborted::new(answer.aborted);
         let mut page = Page { batches: Vec::new(), next: from, leader_epoch: None };
         for batch in batches(answer.fetched.records) {
@@ -58,15 +81,11 @@ impl Reader<'_> {
                 page.batches.push(batch);
             }
         }
-
-        let stable = answer.last_stable_offset;
-        if read_committed && page.next == from && from < stable {
-            // Compaction may have left nothing up to an open transaction.
-            let later = self.client.fetch(topic, partition, from, bytes_max, 0).await?;
-            if batches(later.records).next().transpose()?.is_some_and(|batch| batch.base_offset >= stable) {
-                page.next = stable;
-            }
-        }
         Ok(page)
     }
+}
+
+/// The client's error, if the failure is one.
+pub fn client_error(error: &anyhow::Error) -> Option<&ClientError> {
+    error.downcast_ref()
 }

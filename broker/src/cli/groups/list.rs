@@ -1,61 +1,61 @@
 //! `chronik groups list`.
 
-use std::collections::BTreeMap;
 use std::io::Write;
 
 use anyhow::Result;
-use chronik_client::{Client, CommittedOffset, Position};
+use chronik_client::{Client, CommittedOffset, ListedGroup, Position};
 
-use crate::cli::Table;
 use crate::cli::retry::{Optional, SHORT_RETRY_LIMIT};
+use crate::cli::{Table, offsets_of};
+
+/// What a group's lag follows from.
+enum Progress {
+    Committed(Vec<CommittedOffset>),
+    /// A share group's coordinator computes the lags.
+    Lags(Vec<Option<i64>>),
+}
 
 pub async fn run(client: &mut Client, json: bool, out: &mut impl Write) -> Result<()> {
-    let known = |text: String| Some(text).filter(|text| !text.is_empty());
-    let mut lags = Lags { optional: Optional::within(SHORT_RETRY_LIMIT), ends: BTreeMap::new() };
-
-    let mut rows = Vec::new();
+    let mut optional = Optional::within(SHORT_RETRY_LIMIT);
+    let mut groups = Vec::new();
     for group in client.groups().await? {
-        let lag = match group.protocol_type.as_str() {
-            "share" => lags.of_share_group(client, &group.id).await,
-            _ => lags.of_group(client, &group.id).await,
+        let progress = progress(client, &group, &mut optional).await;
+        groups.push((group, progress));
+    }
+
+    let at = |offset: &CommittedOffset| (offset.topic.clone(), offset.partition);
+    let committed = groups.iter().flat_map(|(_, progress)| match progress {
+        Progress::Committed(offsets) => offsets.as_slice(),
+        Progress::Lags(_) => &[],
+    });
+    let ends = offsets_of(client, committed.map(at), Position::Latest).await;
+    let lag_at = |offset: &CommittedOffset| Some(ends.get(&at(offset))?.saturating_sub(offset.offset).max(0));
+
+    let known = |text: String| Some(text).filter(|text| !text.is_empty());
+    let rows = groups.into_iter().map(|(group, progress)| {
+        let lag = match progress {
+            Progress::Committed(offsets) => sum(offsets.iter().map(lag_at).collect()),
+            Progress::Lags(lags) => sum(lags),
         };
         let (kind, protocol) = (known(group.kind), known(group.protocol_type));
-        rows.push([group.id.into(), group.state.into(), kind.into(), protocol.into(), lag.into()]);
-    }
+        [group.id.into(), group.state.into(), kind.into(), protocol.into(), lag.into()]
+    });
     Table::new(["GROUP", "STATE", "TYPE", "PROTOCOL", "LAG"], rows).list(json, "No groups yet.", out)
 }
 
-/// Sums the lags of a group's partitions. There is no sum if it has no offsets, or if a lag is unknown.
-struct Lags {
-    optional: Optional,
-    /// The ends of the partitions, each of which many groups may read.
-    ends: BTreeMap<(String, i32), Option<i64>>,
+/// It has no partitions if the coordinator does not answer.
+async fn progress(client: &mut Client, group: &ListedGroup, optional: &mut Optional) -> Progress {
+    let id = &group.id;
+    if group.protocol_type == "share" {
+        let offsets = optional.get(client, async |client| client.share_offsets(id).await).await;
+        Progress::Lags(offsets.into_iter().flatten().map(|share| share.lag).collect())
+    } else {
+        let offsets = optional.get(client, async |client| client.committed(id).await).await;
+        Progress::Committed(offsets.unwrap_or_default())
+    }
 }
 
-impl Lags {
-    async fn of_group(&mut self, client: &mut Client, id: &str) -> Option<i64> {
-        let offsets = self.optional.get(client, async |client| client.committed(id).await).await?;
-        let mut sum = None;
-        for CommittedOffset { topic, partition, offset, .. } in offsets {
-            let lag = self.end(client, (topic, partition)).await?.saturating_sub(offset).max(0);
-            sum = Some(lag.saturating_add(sum.unwrap_or(0)));
-        }
-        sum
-    }
-
-    async fn of_share_group(&mut self, client: &mut Client, id: &str) -> Option<i64> {
-        let offsets = self.optional.get(client, async |client| client.share_offsets(id).await).await?;
-        if offsets.is_empty() { None } else { offsets.iter().map(|share| share.lag).sum() }
-    }
-
-    async fn end(&mut self, client: &mut Client, at: (String, i32)) -> Option<i64> {
-        if let Some(known) = self.ends.get(&at) {
-            return *known;
-        }
-
-        let request = async |client: &mut Client| client.list_offset(&at.0, at.1, Position::Latest).await;
-        let end = self.optional.get(client, request).await;
-        self.ends.insert(at, end);
-        end
-    }
+/// There is no sum without partitions, or if a lag is unknown.
+fn sum(lags: Vec<Option<i64>>) -> Option<i64> {
+    lags.into_iter().reduce(|sum, lag| Some(sum?.saturating_add(lag?)))?
 }

@@ -11,7 +11,7 @@ use clap::{ArgGroup, Args, ValueEnum};
 use super::CommandLine;
 use super::connection::ConnectionOptions;
 use crate::cli::acls::{Rules, operation, principal, select};
-use crate::cli::{DeferredErrorWriter, count, runtime};
+use crate::cli::{DeferredErrorWriter, count, escape, name_target, runtime};
 
 /// List, add and remove ACLs, with the usual options of Kafka's tool
 #[derive(Debug, Args)]
@@ -161,13 +161,14 @@ pub fn run(line: CommandLine) -> Result<()> {
     options.check()?;
     let acls = options.acls()?;
 
-    let mut out = DeferredErrorWriter::new(std::io::stdout().lock());
+    let mut out = DeferredErrorWriter::new(escape::stdout());
     runtime()?.block_on(async {
         let client = &mut options.connection.connect().await?;
         if options.add {
             client.create_acls(&acls.iter().cloned().collect::<Vec<_>>()).await?;
             print(&acls, "Adding", &mut out)
         } else if options.remove {
+            name_target(client).await?;
             remove(client, &options, acls, &mut out).await
         } else {
             list(client, &options, &mut out).await

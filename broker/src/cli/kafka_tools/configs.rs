@@ -13,7 +13,7 @@ use clap::{ArgGroup, Args, ValueEnum};
 
 use super::CommandLine;
 use super::connection::ConnectionOptions;
-use crate::cli::{DeferredErrorWriter, runtime};
+use crate::cli::{DeferredErrorWriter, escape, runtime};
 
 /// Kafka's name for the default of all entities of a type.
 const DEFAULT: &str = "<default>";
@@ -84,7 +84,7 @@ pub fn run(line: CommandLine) -> Result<()> {
     let mut changes = options.add_config.as_deref().map_or(Ok(Vec::new()), new_values)?;
     changes.extend(options.delete_config.iter().map(|name| (name.trim().to_owned(), None)));
 
-    let mut out = DeferredErrorWriter::new(std::io::stdout().lock());
+    let mut out = DeferredErrorWriter::new(escape::stdout());
     runtime()?.block_on(async {
         let client = &mut options.connection.connect().await?;
         if entities.iter().all(is_client) {

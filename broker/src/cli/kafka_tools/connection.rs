@@ -13,19 +13,20 @@ use kafka_protocol::messages::{MetadataRequest, TopicName};
 use super::properties::Properties;
 use crate::cli::retry::{RETRY_PAUSE, RetryTimer};
 use crate::cli::topics::NO_SUCH_TOPIC;
-use crate::cli::{ClientConfig, Server, find_topic, is_refused, key_value, note, with_ports};
+use crate::cli::{ClientConfig, Server, find_topic, is_refused, key_value, note};
 
 /// Kafka's default for `default.api.timeout.ms` and `max.block.ms`.
 pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
-/// The beginnings of the properties that [`ClientConfig`] reads, or that the command line replaces.
-const CONNECTION_PROPERTIES: [&str; 4] = ["security.protocol", "ssl.", "sasl.", "bootstrap.servers"];
+/// The beginnings of the properties that [`ClientConfig`] reads.
+const CONNECTION_PROPERTIES: [&str; 5] =
+    ["security.protocol", "ssl.", "sasl.", "bootstrap.servers", "metadata.broker.list"];
 
 #[derive(Debug, Args)]
 pub struct ConnectionOptions {
-    /// Server to connect to first; separate several with commas
-    #[arg(long, short, value_name = "HOST:PORT", default_value = "127.0.0.1:9092", value_parser = with_ports)]
+    /// Server to connect to first; separate several with commas [default: the property bootstrap.servers, or 127.0.0.1:9092]
+    #[arg(long, short, value_name = "HOST:PORT")]
     #[arg(env = "CHRONIK_BOOTSTRAP", aliases = ["bootstrap", "bootstrap-servers", "broker-list"])]
-    bootstrap_server: String,
+    bootstrap_server: Option<String>,
     /// File with the client's properties
     #[arg(long, value_name = "FILE", env = "CHRONIK_COMMAND_CONFIG", aliases = ["producer.config", "consumer.config"])]
     command_config: Option<PathBuf>,

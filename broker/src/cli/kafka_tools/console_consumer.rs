@@ -2,11 +2,9 @@
 
 mod formatter;
 
-use std::io::BufWriter;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use chronik_client::Client;
 use chronik_server_startup::Signals;
 use clap::Args;
 
@@ -14,12 +12,13 @@ use self::formatter::Formatter;
 use super::CommandLine;
 use super::connection::{ConnectionOptions, Connector, MissingTopic, await_topic};
 use super::properties::Properties;
+use crate::cli::consume::cursor::{End, OffsetReset, Start, start};
 use crate::cli::consume::group::{GroupConsumer, GroupOptions};
-use crate::cli::consume::poll::{End, OffsetReset, Poller, Printer};
-use crate::cli::consume::reader::Reader;
-use crate::cli::consume::{Selection, Start, read_selection, start};
+use crate::cli::consume::output::Output;
+use crate::cli::consume::poll::Poller;
+use crate::cli::consume::read_topics;
 use crate::cli::retry::{RETRY_LIMIT, SHORT_RETRY_LIMIT};
-use crate::cli::{key_value, note, runtime};
+use crate::cli::{key_value, note_without_blocking, runtime};
 
 /// Print the records of a topic, with the usual options of Kafka's tool
 #[derive(Debug, Args)]
@@ -61,26 +60,35 @@ struct Consumer {
     topic: String,
     missing_topic: MissingTopic,
     read_committed: bool,
-    selection: Selection,
+    partition: Option<i32>,
+    start: Start,
     reset: OffsetReset,
-    group: Option<GroupConsumer>,
+    group: Option<GroupOptions>,
     /// How long to wait for the topic, and for brokers that restart.
     wait_limit: Duration,
 }
 
 pub fn run(line: CommandLine) -> Result<()> {
     let options: Options = line.parse()?;
-    let out = BufWriter::new(std::io::stdout().lock());
-    let formatter = Formatter::new(Properties::new(options.formatter_property.clone()), out)?;
-    let poller = Poller::new(formatter, options.max_messages, options.timeout_ms);
+    let formatter = Formatter::new(Properties::new(options.formatter_property.clone()))?;
+    let (max, timeout) = (options.max_messages, options.timeout_ms.map(Duration::from_millis));
 
     let mut connector = options.connection.read()?;
     let consumer = Consumer::new(options, &mut connector.properties)?;
     connector.note_unused_properties();
 
-    let mut poller = poller.with_recovery(consumer.reset);
-    runtime()?.block_on(consumer.run(&connector, &mut poller))?;
-    note(format_args!("Processed a total of {} messages", poller.printed()));
+    let output = Output::stdout()?;
+    let poller = Poller {
+        printer: &formatter,
+        output: &output,
+        read_committed: consumer.read_committed,
+        end: End::NEVER,
+        reset: Some(consumer.reset),
+        max,
+        timeout,
+    };
+    runtime()?.block_on(consumer.run(&connector, &poller))?;
+    note_without_blocking(format_args!("Processed a total of {} messages", output.records()));
     Ok(())
 }
 
@@ -93,7 +101,7 @@ impl Consumer {
         );
         let from_beginning = options.from_beginning || resets_to_start == Some(true);
         let reset = if from_beginning { OffsetReset::Earliest } else { OffsetReset::Latest };
-        let start = options.offset.unwrap_or(if from_beginning { Start::Earliest } else { Start::Latest });
+        let start = options.offset.unwrap_or(reset.start());
 
         let read_committed =
             properties.take_either("isolation.level", "read_committed", "read_uncommitted")?;
@@ -109,47 +117,43 @@ impl Consumer {
         let id = options.group.or(in_properties);
         ensure!(id.is_none() || options.partition.is_none(), "a group and --partition exclude each other");
         let commits = properties.take_flag("enable.auto.commit")?.unwrap_or(true);
-        let group = id.map(|id| GroupOptions { id, reset, end: End::NEVER, commits });
 
         Ok(Consumer {
-            group: group
-                .map(|group| GroupConsumer::new(group, std::slice::from_ref(&options.topic), wait_limit)),
+            group: id.map(|id| GroupOptions { id, reset, commits }),
             topic: options.topic,
             missing_topic: if may_create { MissingTopic::Create } else { MissingTopic::Wait },
             read_committed: read_committed.unwrap_or(false),
-            selection: Selection { partition: options.partition, start, end: End::NEVER },
+            partition: options.partition,
+            start,
             reset,
             wait_limit,
         })
     }
 
     /// Reads until the poller is done or a signal arrives, and then leaves the group.
-    async fn run(mut self, connector: &Connector, poller: &mut Poller<impl Printer>) -> Result<()> {
+    async fn run(self, connector: &Connector, poller: &Poller<'_>) -> Result<()> {
         let mut signals = Signals::new()?;
-        let mut client = tokio::select! {
-            client = connector.connect() => client?,
+        let connect = async {
+            let mut client = connector.connect().await?;
+            client.set_retry_limit(self.wait_limit.max(RETRY_LIMIT));
+            // A short timeout is meant for records, and must not fail the creation.
+            let limit = self.wait_limit.max(SHORT_RETRY_LIMIT);
+            let topic = await_topic(&mut client, &self.topic, self.missing_topic, limit).await?;
+            anyhow::Ok((client, topic))
+        };
+        let (client, topic) = tokio::select! {
+            connected = connect => connected?,
             () = signals.any() => return Ok(()),
         };
-        client.set_retry_limit(self.wait_limit.max(RETRY_LIMIT));
 
-        let result = tokio::select! {
-            result = self.read(&mut client, poller) => result,
-            () = signals.any() => Ok(()),
-        };
-        match self.group {
-            Some(group) => group.close(&mut client, poller, result, &mut signals).await,
-            None => result.and(poller.flush().map_err(Into::into)),
+        let topics = [topic];
+        if let Some(options) = self.group {
+            let group = GroupConsumer::new(&client, options, &topics, self.wait_limit);
+            return group.run(poller, &mut signals).await;
         }
-    }
-
-    async fn read(&mut self, client: &mut Client, poller: &mut Poller<impl Printer>) -> Result<()> {
-        // A short timeout is meant for records, and must not fail the creation.
-        let limit = self.wait_limit.max(SHORT_RETRY_LIMIT);
-        let topic = await_topic(client, &self.topic, self.missing_topic, limit).await?;
-        let mut reader = Reader { client, read_committed: self.read_committed };
-        match &mut self.group {
-            Some(group) => group.run(&mut reader, poller).await,
-            None => read_selection(&mut reader, vec![topic], &self.selection, poller).await,
+        tokio::select! {
+            result = read_topics(&client, &topics, self.partition, self.start, poller) => result,
+            () = signals.any() => Ok(poller.output.close().await?),
         }
     }
 }

@@ -54,6 +54,7 @@ pub fn run(line: CommandLine) -> Result<()> {
         partition: None,
         format: None,
         key_separator: has_keys.then_some(separator),
+        key: None,
         null_marker,
         header: Vec::new(),
         compression: options.compression_codec.or(compression).unwrap_or(Codec::None),

@@ -8,8 +8,9 @@ use clap::{ArgGroup, Args};
 
 use super::CommandLine;
 use super::connection::ConnectionOptions;
-use crate::cli::groups::{ResetTarget, lag, number, or_dash, plan_reset, progress};
-use crate::cli::{DeferredErrorWriter, note, runtime};
+use crate::cli::groups::offsets::{self, ResetTarget, plan_reset};
+use crate::cli::groups::{existing_group, lag, number, offsets_file, or_dash, progress};
+use crate::cli::{DeferredErrorWriter, escape, name_target, note, runtime};
 
 /// List, describe and delete consumer groups, and reset their offsets, with the usual options of Kafka's tool
 #[derive(Debug, Args)]
@@ -27,8 +28,14 @@ struct Options {
     #[arg(conflicts_with_all = ["topics", "ResetTarget", "state", "members", "_offsets"])]
     delete: bool,
     /// Show new offsets for groups without members, and set them with --execute
-    #[arg(long, group = "action", requires_all = ["groups", "topics", "ResetTarget"])]
+    #[arg(long, group = "action", requires_all = ["groups", "ResetTarget"])]
     reset_offsets: bool,
+    /// Delete a group's offsets in topics that it no longer reads
+    #[arg(long, group = "action", requires_all = ["group", "topic"], conflicts_with_all = ["ResetTarget", "dry_run"])]
+    delete_offsets: bool,
+    /// Print the new offsets as CSV, for --from-file
+    #[arg(long, requires = "reset_offsets")]
+    export: bool,
     /// Id of a group; can be repeated
     #[arg(long, group = "groups")]
     group: Vec<String>,
@@ -48,8 +55,8 @@ struct Options {
     #[arg(long, value_name = "TOPIC[:PARTITION,...]", group = "topics")]
     topic: Vec<String>,
     /// Reset all topics for which the group has offsets
-    #[arg(long = "all-topics", group = "topics")]
-    _all_topics: bool,
+    #[arg(long, group = "topics")]
+    all_topics: bool,
     #[command(flatten)]
     to: ResetTarget,
     /// Set the new offsets
@@ -64,7 +71,10 @@ struct Options {
 
 pub fn run(line: CommandLine) -> Result<()> {
     let options: Options = line.parse()?;
-    let mut out = DeferredErrorWriter::new(std::io::stdout().lock());
+    let has_topics = options.all_topics || !options.topic.is_empty() || options.to.has_partitions();
+    ensure!(!options.reset_offsets || has_topics, "--reset-offsets needs --topic or --all-topics");
+
+    let mut out = DeferredErrorWriter::new(escape::stdout());
     runtime()?.block_on(execute(&options, &mut out))?;
     Ok(out.finish()?)
 }
@@ -80,6 +90,9 @@ async fn execute(options: &Options, out: &mut impl Write) -> Result<()> {
     } else {
         options.group.clone()
     };
+    if options.delete || options.delete_offsets {
+        name_target(client).await?;
+    }
     if options.delete {
         return delete(client, &ids, out).await;
     }
@@ -87,7 +100,7 @@ async fn execute(options: &Options, out: &mut impl Write) -> Result<()> {
     // Like Kafka's tool, it continues with the other groups.
     let mut last_error = None;
     for id in ids {
-        if let Err(error) = describe_or_reset(client, &id, options, out).await
+        if let Err(error) = act_on_group(client, &id, options, out).await
             && let Some(earlier) = last_error.replace(error)
         {
             note(format_args!("{earlier:#}"));
@@ -96,13 +109,15 @@ async fn execute(options: &Options, out: &mut impl Write) -> Result<()> {
     last_error.map_or(Ok(()), Err)
 }
 
-async fn describe_or_reset(
-    client: &mut Client,
-    id: &str,
-    options: &Options,
-    out: &mut impl Write,
-) -> Result<()> {
+async fn act_on_group(client: &mut Client, id: &str, options: &Options, out: &mut impl Write) -> Result<()> {
+    if options.delete_offsets {
+        return delete_offsets(client, id, &options.topic, out).await;
+    }
+
     let group = client.describe_group(id).await?;
+    if options.all_groups && group.state == "Dead" {
+        return Ok(());
+    }
     ensure!(group.protocol_type != "share", "{id} is a share group; see `chronik groups`");
     if options.reset_offsets {
         reset(client, &group, options, out).await
@@ -119,7 +134,7 @@ async fn consumer_groups(client: &mut Client) -> Result<Vec<ListedGroup>> {
 
 fn list(groups: Vec<ListedGroup>, states: Option<&[String]>, out: &mut impl Write) -> Result<()> {
     let Some(states) = states else {
-        return Ok(groups.iter().try_for_each(|group| writeln!(out, "{}", group.id))?);
+        return Ok(groups.iter().try_for_each(|group| writeln!(out, "{}", escape::one_line(&group.id)))?);
     };
 
     let is_selected = |group: &ListedGroup| {
@@ -140,6 +155,20 @@ async fn delete(client: &mut Client, ids: &[String], out: &mut impl Write) -> Re
 
     ensure!(deleted.len() == ids.len(), "Deletion of some consumer groups failed");
     Ok(writeln!(out, "Deletion of requested consumer groups ({}) was successful.", deleted.join(", "))?)
+}
+
+async fn delete_offsets(
+    client: &mut Client,
+    id: &str,
+    topics: &[String],
+    out: &mut impl Write,
+) -> Result<()> {
+    let group = existing_group(client, id).await?;
+    let deleted = offsets::delete(client, &group, topics).await?;
+
+    writeln!(out, "Request succeeded for deleting offsets from group {id}.\n")?;
+    let rows = deleted.into_iter().map(|(topic, index)| [topic, index.to_string(), "Successful".to_owned()]);
+    table(out, [("TOPIC", 15), ("PARTITION", 10), ("STATUS", 0)], rows.collect())
 }
 
 async fn describe(client: &mut Client, group: &Group, options: &Options, out: &mut impl Write) -> Result<()> {
@@ -227,6 +256,10 @@ async fn reset(client: &mut Client, group: &Group, options: &Options, out: &mut 
         note("No action will be performed as the --execute option is missing.");
     }
 
+    if options.export {
+        let has_several_groups = options.all_groups || options.group.len() > 1;
+        return offsets_file::write(has_several_groups.then_some(id), &offsets, out);
+    }
     writeln!(out)?;
     let row = |at: CommittedOffset| [id.clone(), at.topic, at.partition.to_string(), at.offset.to_string()];
     let columns = [("GROUP", 15), ("TOPIC", 15), ("PARTITION", 10), ("NEW-OFFSET", 0)];
@@ -239,6 +272,9 @@ fn table<const N: usize>(
     columns: [(&str, usize); N],
     rows: Vec<[String; N]>,
 ) -> Result<()> {
+    let escaped = |row: [String; N]| row.map(|cell| escape::one_line(&cell).into_owned());
+    let rows: Vec<[String; N]> = rows.into_iter().map(escaped).collect();
+
     let width = |column: usize| {
         rows.iter().map(|row| row[column].chars().count()).fold(columns[column].1, usize::max)
     };

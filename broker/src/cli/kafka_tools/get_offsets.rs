@@ -10,7 +10,7 @@ use regex::Regex;
 
 use super::connection::ConnectionOptions;
 use super::{CommandLine, topic_pattern};
-use crate::cli::runtime;
+use crate::cli::{escape, runtime, unless_deleted};
 
 const ALL_PARTITIONS: Range<i32> = 0..i32::MAX;
 
@@ -107,11 +107,11 @@ pub fn run(line: CommandLine) -> Result<()> {
         partitions.sort_unstable();
         ensure!(!partitions.is_empty(), "Could not match any topic-partitions with the specified filters");
 
-        let mut out = std::io::stdout().lock();
+        let mut out = escape::stdout();
         for (topic, partition) in partitions {
             // It is negative if no record is that new.
-            let offset = client.list_offset(topic, partition, options.time).await?;
-            if offset >= 0 {
+            let offset = unless_deleted(client.list_offset(topic, partition, options.time).await)?;
+            if let Some(offset @ 0..) = offset {
                 writeln!(out, "{topic}:{partition}:{offset}")?;
             }
         }

@@ -17,7 +17,7 @@ use crate::cli::cluster::plan::{MoveOptions, resize_topic};
 use crate::cli::cluster::reassignments::topics_without_copies;
 use crate::cli::retry::RETRY_PAUSE;
 use crate::cli::topics::{NO_SUCH_TOPIC, TOPIC_EXISTS};
-use crate::cli::{DeferredErrorWriter, is_refused, key_value, runtime};
+use crate::cli::{DeferredErrorWriter, escape, is_refused, key_value, name_target, runtime, unless_deleted};
 
 /// The first broker of a new cluster serves before the others have joined.
 const WAIT_FOR_BROKERS: Duration = Duration::from_secs(10);
@@ -110,11 +110,14 @@ pub fn run(line: CommandLine) -> Result<()> {
         && options.delete_config.is_empty();
     ensure!(!options.alter || !changes_nothing, "--alter needs --partitions");
 
-    let mut out = DeferredErrorWriter::new(std::io::stdout().lock());
+    let mut out = DeferredErrorWriter::new(escape::stdout());
     runtime()?.block_on(async {
         let mut client = options.connection.connect().await?;
         if options.create {
             return create(&mut client, &options, &mut out).await;
+        }
+        if options.delete {
+            name_target(&mut client).await?;
         }
         for topic in matching(&mut client, &options).await? {
             if options.list {
@@ -188,7 +191,10 @@ async fn alter(client: &mut Client, topic: &str, options: &Options, out: &mut im
 
 async fn describe(client: &mut Client, topic: &Topic, only: &Filter, out: &mut impl Write) -> Result<()> {
     let name = &topic.name;
-    let settings = client.describe_configs(&Resource::Topic(name.clone())).await?;
+    let Some(settings) = unless_deleted(client.describe_configs(&Resource::Topic(name.clone())).await)?
+    else {
+        return Ok(());
+    };
     let min_in_sync = settings.iter().find(|setting| setting.name == "min.insync.replicas");
     let min_in_sync = min_in_sync.and_then(|setting| setting.value.as_ref()?.parse().ok()).unwrap_or(1);
 

@@ -7,10 +7,12 @@ use chronik_logic_data::link::LinkSpec;
 use chronik_logic_data::units;
 use clap::Args;
 
+use crate::cli::server::with_ports;
+
 #[derive(Debug, Args)]
 pub struct Definition {
     /// Brokers of the cluster to copy from; separate several with commas
-    #[arg(long, value_name = "HOST:PORT", value_parser = crate::cli::with_ports)]
+    #[arg(long, value_name = "HOST:PORT", value_parser = |text: &str| anyhow::Ok(with_ports(text)))]
     source: Option<String>,
     /// Client properties file for the source, with security.protocol, ssl.* and sasl.* keys; must exist at this path on
     /// every broker

@@ -273,7 +273,8 @@ impl Progress {
     /// Removes the bar.
     fn end(&self, out: &mut impl Write) -> Result<()> {
         if self.is_terminal {
-            write!(out, "\r\x1b[K")?;
+            // `out` would escape these control characters.
+            write!(std::io::stdout(), "\r\x1b[K")?;
         }
         Ok(out.flush()?)
     }

@@ -9,8 +9,7 @@ use chronik_server_admin::{TierStatus, TieredPartition};
 use serde_json::{Value, json};
 
 use crate::cli::cluster::admin::AdminServer;
-use crate::cli::retry::{Optional, SHORT_RETRY_LIMIT};
-use crate::cli::{Table, count, find_topic, time};
+use crate::cli::{Table, count, find_topic, offsets_of, time};
 
 pub async fn of_cluster(admin: &mut AdminServer, json: bool, out: &mut impl Write) -> Result<()> {
     let status: TierStatus = admin.get("/v1/tier").await?;
@@ -142,17 +141,15 @@ pub async fn of_topic(admin: &mut AdminServer, name: &str, json: bool, out: &mut
     find_topic(&mut admin.client, name).await?;
     let partitions: Vec<TieredPartition> = admin.get(&format!("/v1/tier/topics/{name}")).await?;
 
-    let mut rows = Vec::new();
-    let mut optional = Optional::within(SHORT_RETRY_LIMIT);
-    for tiered in partitions {
-        let index = tiered.partition;
-        // A partition without a leader is still in the tier.
-        let local_start =
-            optional.get(&mut admin.client, async |client| client.local_start(name, index).await).await;
-        let end = optional
-            .get(&mut admin.client, async |client| client.list_offset(name, index, Position::Latest).await)
-            .await;
+    // A partition without a leader is still in the tier.
+    let all = partitions.iter().map(|tiered| (name.to_owned(), tiered.partition));
+    let ends = offsets_of(&mut admin.client, all, Position::Latest).await;
+    let local_starts = offsets_of(&mut admin.client, ends.keys().cloned(), Position::EARLIEST_LOCAL).await;
 
+    let mut rows = Vec::new();
+    for tiered in partitions {
+        let at = (name.to_owned(), tiered.partition);
+        let (local_start, end) = (local_starts.get(&at), ends.get(&at));
         rows.push([
             json!(tiered.partition),
             json!(tiered.start),

@@ -8,6 +8,7 @@ use chronik_client::{
 };
 
 use super::{Change, Entity, EntityType};
+use crate::cli::unless_deleted;
 
 /// The codes of two sources that [`ConfigSource`] has no names for.
 const LOGGER: ConfigSource = ConfigSource::Other(6);
@@ -54,6 +55,7 @@ pub async fn describe(
     all: bool,
     out: &mut impl Write,
 ) -> Result<()> {
+    let is_named = name.is_some();
     let names = match name {
         Some(name) => vec![name.clone()],
         None => all_names(client, *kind).await?,
@@ -61,7 +63,9 @@ pub async fn describe(
 
     for name in names {
         let target = Target::new(*kind, &name)?;
-        let mut settings = client.config_details(&target.resource, &[]).await?;
+        let found = client.config_details(&target.resource, &[]).await;
+        let found = if is_named { Some(found?) } else { unless_deleted(found)? };
+        let Some(mut settings) = found else { continue };
         settings.retain(|setting| all || setting.entry.source == target.source);
         settings.sort_by(|one, other| one.entry.name.cmp(&other.entry.name));
 

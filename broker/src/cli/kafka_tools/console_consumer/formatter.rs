@@ -32,8 +32,7 @@ const FIELDS: [(Field, &str); 6] = [
     (Field::Value, "print.value"),
 ];
 
-pub struct Formatter<W> {
-    out: W,
+pub struct Formatter {
     fields: Vec<Field>,
     field_separator: String,
     line_separator: String,
@@ -41,8 +40,8 @@ pub struct Formatter<W> {
     null_literal: String,
 }
 
-impl<W: Write> Formatter<W> {
-    pub fn new(mut properties: Properties, out: W) -> Result<Self> {
+impl Formatter {
+    pub fn new(mut properties: Properties) -> Result<Self> {
         let mut fields = Vec::new();
         for (field, name) in FIELDS {
             if properties.take_flag(name)?.unwrap_or(field == Field::Value) {
@@ -53,7 +52,6 @@ impl<W: Write> Formatter<W> {
         let mut text =
             |name: &str, default: &str| properties.take(name).unwrap_or_else(|| default.to_owned());
         let formatter = Formatter {
-            out,
             fields,
             field_separator: text("key.separator", "\t"),
             line_separator: text("line.separator", "\n"),
@@ -64,49 +62,51 @@ impl<W: Write> Formatter<W> {
         Ok(formatter)
     }
 
-    fn write_nullable(&mut self, bytes: Option<&Bytes>) -> io::Result<()> {
-        self.out.write_all(bytes.map_or(self.null_literal.as_bytes(), |bytes| bytes))
+    fn write_nullable(&self, out: &mut Vec<u8>, bytes: Option<&Bytes>) -> io::Result<()> {
+        out.write_all(bytes.map_or(self.null_literal.as_bytes(), |bytes| bytes))
     }
 
-    fn write_headers(&mut self, record: &Record) -> io::Result<()> {
+    fn write_headers(&self, out: &mut Vec<u8>, record: &Record) -> io::Result<()> {
         if record.headers.is_empty() {
-            return self.out.write_all(b"NO_HEADERS");
+            return out.write_all(b"NO_HEADERS");
         }
         for (index, (name, value)) in record.headers.iter().enumerate() {
             if index > 0 {
-                self.out.write_all(self.headers_separator.as_bytes())?;
+                out.write_all(self.headers_separator.as_bytes())?;
             }
-            self.out.write_all(name)?;
-            self.out.write_all(b":")?;
-            self.write_nullable(value.as_ref())?;
+            out.write_all(name)?;
+            out.write_all(b":")?;
+            self.write_nullable(out, value.as_ref())?;
         }
         Ok(())
     }
 }
 
-impl<W: Write> Printer for Formatter<W> {
-    fn print(&mut self, (_, partition): (&str, i32), batch: &Batch, record: &Record) -> io::Result<()> {
-        for index in 0..self.fields.len() {
+impl Printer for Formatter {
+    fn print(
+        &self,
+        out: &mut Vec<u8>,
+        (_, partition): (&str, i32),
+        batch: &Batch,
+        record: &Record,
+    ) -> io::Result<()> {
+        for (index, field) in self.fields.iter().enumerate() {
             if index > 0 {
-                self.out.write_all(self.field_separator.as_bytes())?;
+                out.write_all(self.field_separator.as_bytes())?;
             }
-            match self.fields[index] {
+            match field {
                 Field::Timestamp if batch.attributes & LOG_APPEND_TIME != 0 => {
-                    write!(self.out, "LogAppendTime:{}", record.timestamp)?;
+                    write!(out, "LogAppendTime:{}", record.timestamp)?;
                 }
-                Field::Timestamp => write!(self.out, "CreateTime:{}", record.timestamp)?,
-                Field::Partition => write!(self.out, "Partition:{partition}")?,
-                Field::Offset => write!(self.out, "Offset:{}", record.offset)?,
-                Field::Headers => self.write_headers(record)?,
-                Field::Key => self.write_nullable(record.key.as_ref())?,
-                Field::Value => self.write_nullable(record.value.as_ref())?,
+                Field::Timestamp => write!(out, "CreateTime:{}", record.timestamp)?,
+                Field::Partition => write!(out, "Partition:{partition}")?,
+                Field::Offset => write!(out, "Offset:{}", record.offset)?,
+                Field::Headers => self.write_headers(out, record)?,
+                Field::Key => self.write_nullable(out, record.key.as_ref())?,
+                Field::Value => self.write_nullable(out, record.value.as_ref())?,
             }
         }
-        self.out.write_all(self.line_separator.as_bytes())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        self.out.flush()
+        out.write_all(self.line_separator.as_bytes())
     }
 }
 
@@ -128,9 +128,10 @@ mod tests {
         let batch = batches(batch.build()).next().unwrap().unwrap();
 
         let all = FIELDS.map(|(_, name)| (name.to_owned(), "TRUE".to_owned()));
-        let mut formatter = Formatter::new(Properties::new(all), Vec::new()).unwrap();
-        formatter.print(("t", 3), &batch, &batch.records().unwrap()[0]).unwrap();
-        let printed = String::from_utf8(formatter.out).unwrap();
+        let formatter = Formatter::new(Properties::new(all)).unwrap();
+        let mut out = Vec::new();
+        formatter.print(&mut out, ("t", 3), &batch, &batch.records().unwrap()[0]).unwrap();
+        let printed = String::from_utf8(out).unwrap();
         assert_eq!(printed, "CreateTime:7\tPartition:3\tOffset:0\th:1,i:null\tnull\tv\n");
     }
 }

@@ -1,0 +1,80 @@
+//! `chronik groups`: saving, restoring, copying and deleting offsets.
+
+use std::os::unix::process::CommandExt;
+
+use anyhow::{Result, ensure};
+
+use crate::common::cluster::Cluster;
+
+/// The topics `a` and `b` have three records each, of which the group `g` has read one and two.
+async fn with_offsets() -> Result<Cluster> {
+    let cluster = Cluster::new(1, "")?;
+    for (topic, offset) in [("a", 1), ("b", 2)] {
+        cluster.expect(&format!("topics create {topic} --partitions 1"), "").await?;
+        cluster.shell.output(&format!("produce {topic}"), b"1\n2\n3\n")?;
+        cluster.expect(&format!("groups reset-offsets g --topic {topic} --to-offset {offset}"), "").await?;
+    }
+    Ok(cluster)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn offsets_are_saved_restored_and_copied() -> Result<()> {
+    let cluster = with_offsets().await?;
+    let run = |line: &str| cluster.shell.output(&format!("groups {line}"), b"");
+    let file = cluster.dir(1).join("offsets.csv");
+    let restore = format!("groups reset-offsets g --from-file {}", file.display());
+
+    let saved = run("export-offsets g")?;
+    assert_eq!(saved, "a,0,1\nb,0,2\n");
+    std::fs::write(&file, &saved)?;
+    run("reset-offsets g --to-latest")?;
+    cluster.shell.output(&restore, b"")?;
+    assert_eq!(run("export-offsets g")?, saved);
+
+    run("reset-offsets copy --from-group g --topic b")?;
+    assert_eq!(run("export-offsets copy")?, "b,0,2\n");
+    run("reset-offsets shared --share --from-group g")?;
+    assert_eq!(run("export-offsets shared")?, saved);
+
+    // A bad line changes nothing, and an offset beyond the end is named.
+    std::fs::write(&file, "a,0,0\nmissing,0,0\n")?;
+    assert!(cluster.shell.refusal(&restore, b"")?.contains("missing"));
+    std::fs::write(&file, "b,0,9\n")?;
+    assert_eq!(cluster.shell.run(&restore, b"")?.stderr, b"b-0 has no offset 9; the nearest is 3.\n");
+    assert_eq!(run("export-offsets g")?, "a,0,1\nb,0,3\n");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_offsets_of_one_topic_are_deleted() -> Result<()> {
+    let cluster = with_offsets().await?;
+    cluster.expect("groups reset-offsets shared --share --from-group g", "").await?;
+    for group in ["g", "shared"] {
+        let delete = format!("groups delete-offsets {group} --topic a");
+        assert_eq!(cluster.shell.output(&delete, b"")?, format!("Deleted the offsets of {group} in a:0.\n"));
+        assert_eq!(cluster.shell.output(&format!("groups export-offsets {group}"), b"")?, "b,0,2\n");
+        assert!(cluster.shell.refusal(&delete, b"")?.contains("has no offset in topic a"));
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_stand_in_for_kafkas_tool_does_the_same() -> Result<()> {
+    let cluster = with_offsets().await?;
+    let run = |line: &str| {
+        let output = cluster.shell.command(line).arg0("kafka-consumer-groups").output()?;
+        ensure!(output.status.success(), "{line}: {output:?}");
+        Ok(String::from_utf8(output.stdout)?)
+    };
+    let export = "--reset-offsets --all-topics --to-current --export --dry-run";
+    let saved = run(&format!("--all-groups {export}"))?;
+    assert_eq!(saved, "g,a,0,1\ng,b,0,2\n");
+
+    run("--group g --delete-offsets --topic b")?;
+    assert_eq!(run(&format!("--group g {export}"))?, "a,0,1\n");
+    let file = cluster.dir(1).join("offsets.csv");
+    std::fs::write(&file, saved)?;
+    run(&format!("--group g --reset-offsets --from-file {} --execute", file.display()))?;
+    assert_eq!(run(&format!("--group g {export}"))?, "a,0,1\nb,0,2\n");
+    Ok(())
+}
