@@ -84,7 +84,8 @@ impl Retry {
         let ended = match timeout(LONG_WAIT, &mut attempt).await {
             Ok(ended) => ended,
             Err(_) => {
-                if let Some(notify) = self.policy.on_long_wait.take() {
+                // A caller that has switched retries off reports the failure itself.
+                if let Some(notify) = self.policy.on_long_wait.take_if(|_| !self.policy.limit.is_zero()) {
                     notify(&no_answer(LONG_WAIT));
                 }
                 attempt.await
