@@ -11,6 +11,7 @@
 mod admin_server;
 mod certificates;
 mod disk_probe;
+mod kernel;
 pub mod new_users;
 mod open;
 pub mod placement;
@@ -153,6 +154,7 @@ async fn serve(
     let mut stop = std::pin::pin!(stop);
     let health = Arc::new(Health::new());
     summary::log_config_warnings(&config);
+    kernel::warn_if_too_old();
     watch_keys(&config, &metrics);
 
     // The admin server starts first: it reports what the rest of the startup is waiting for.

@@ -42,6 +42,8 @@ pub(super) fn log_ready(open: &Open, addresses: &[String], admin: Option<SocketA
     }
 
     log_addresses(config, &image, addresses, admin);
+    let workers = tokio::runtime::Handle::current().metrics().num_workers();
+    tracing::info!("{workers} worker thread{}", if workers == 1 { "" } else { "s" });
     log_storage(config, &image, &open.wal_setup);
     log_advice(config, &image);
 
