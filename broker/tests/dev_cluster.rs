@@ -4,11 +4,12 @@ use std::net::TcpStream;
 use std::path::Path;
 use std::process::Command;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use chronik_rig::dev_cluster::{self, DevCluster, ports};
 use chronik_rig::ports::address;
 use chronik_rig::process::Run;
 use chronik_rig::system::{skip, standard_command};
+use chronik_rig::workspace::succeed;
 
 use crate::common::PROGRAM;
 
@@ -75,10 +76,18 @@ fn without_a_data_directory_the_cluster_is_kept_beside_that_of_a_single_broker()
     let home = tempfile::tempdir()?;
     // Root's default is not below its home. In a user namespace without a mapping, nobody is root.
     let prefix: &[&str] = if rustix::process::geteuid().is_root() { &["unshare", "--user"] } else { &[] };
+    // There, root cannot enter the home of another user either, which may have the checkout.
+    let program = home.path().join("chronik");
+    succeed(standard_command("cp").args([Path::new(PROGRAM), &program]))?;
+    let program = program.to_str().context("a path in UTF-8")?;
     let chronik = |args: &[&str]| {
-        let line = [prefix, &[PROGRAM, "dev-cluster"], args].concat();
+        let line = [prefix, &[program, "dev-cluster"], args].concat();
         let mut command = standard_command(line[0]);
-        command.args(&line[1..]).env("HOME", home.path()).env_remove("XDG_DATA_HOME");
+        command
+            .args(&line[1..])
+            .current_dir(home.path())
+            .env("HOME", home.path())
+            .env_remove("XDG_DATA_HOME");
         command
     };
     if let Err(why) = Run::from(chronik(&["--help"])).output() {
