@@ -1,6 +1,6 @@
 # Makes Rancher's local-path provisioner create the StorageClass local-nvme on the NVMe disk of each node, for
 # docs/kubernetes/cloud.md. The path is that of EKS. On GKE, replace /mnt/k8s-disks/1 with
-# /mnt/stateful_partition/kube-ephemeral-ssd.
+# /mnt/stateful_partition/kube-ephemeral-ssd, and for Karpenter's instanceStorePolicy RAID0 with /mnt/k8s-disks/0.
 apiVersion: v1
 kind: ConfigMap
 metadata:
