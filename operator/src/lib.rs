@@ -14,6 +14,7 @@ pub mod crd;
 pub mod decode;
 pub mod dependent;
 pub mod http;
+pub mod kubeconfig;
 pub mod leader;
 pub mod link;
 pub mod metrics;

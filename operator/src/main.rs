@@ -21,7 +21,7 @@ use chronik_operator::crd::{ChronikLink, ChronikTopic, ChronikUser};
 use chronik_operator::http::{self, Server};
 use chronik_operator::leader::Leader;
 use chronik_operator::metrics::Metrics;
-use chronik_operator::{cluster, cluster_domain, dependent, plugin, seccomp, unwatched, version};
+use chronik_operator::{cluster, cluster_domain, dependent, kubeconfig, plugin, seccomp, unwatched, version};
 use clap::{Args, Parser, Subcommand};
 use futures::FutureExt;
 use tokio::signal::unix::{SignalKind, signal};
@@ -88,6 +88,7 @@ struct RunArgs {
 
 fn main() -> Result<ExitCode> {
     panic::exit_on_panic("chronik-operator");
+    kubeconfig::restart_with_valid_no_proxy()?;
     let runtime = tokio::runtime::Runtime::new().context("cannot start the runtime")?;
     let result = runtime.block_on(run_command());
     panic::shut_down(runtime);
@@ -151,7 +152,7 @@ async fn lead_and_reconcile(
     let mut stopped = pin!(stopped);
     let cluster_domain = cluster_domain::choose(args.cluster_domain.as_deref()).await?;
     tracing::info!("Chronik operator {}, for the DNS domain {cluster_domain}", version());
-    let config = kube::Config::infer().await.context("no usable Kubernetes configuration")?;
+    let config = kubeconfig::load(None, None).await.context("no usable Kubernetes configuration")?;
     let namespace = args.namespace.unwrap_or_else(|| config.default_namespace.clone());
     let lease_namespace = args.lease_namespace.unwrap_or_else(|| namespace.clone());
     let identity = args.identity.unwrap_or_else(|| format!("chronik-operator-{}", std::process::id()));

@@ -45,7 +45,10 @@ fn path(kind: &str, namespace: &str) -> Result<String> {
 impl Api {
     /// Connects according to `KUBECONFIG`.
     pub async fn connect() -> Result<Api> {
-        let client = kube::Client::try_default().await.context("cannot connect to the Kubernetes API")?;
+        let mut config = kube::Config::infer().await?;
+        // No proxy can reach the namespaces of the test.
+        config.proxy_url = None;
+        let client = kube::Client::try_from(config).context("cannot connect to the Kubernetes API")?;
         Ok(Api { client })
     }
 

@@ -9,7 +9,6 @@ use k8s_openapi::api::core::v1::Event;
 use k8s_openapi::jiff::Timestamp;
 use k8s_openapi::jiff::fmt::rfc2822::DateTimeParser;
 use kube::api::{ListParams, Patch, PatchParams};
-use kube::config::{KubeConfigOptions, Kubeconfig};
 use kube::core::NamespaceResourceScope;
 use kube::{Api, Client, Config, Resource, ResourceExt as _};
 use serde_json::Value;
@@ -18,6 +17,7 @@ use super::output::{list, print_to_stderr};
 use super::show;
 use crate::crd::{ChronikCluster, ChronikTopic};
 use crate::decode::{decode, undecoded};
+use crate::kubeconfig;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -57,12 +57,7 @@ impl Connection {
     }
 
     async fn config(&self) -> Result<Config> {
-        let options = KubeConfigOptions { context: self.context.clone(), ..KubeConfigOptions::default() };
-        let mut config = match (&self.kubeconfig, &self.context) {
-            (Some(file), _) => Config::from_custom_kubeconfig(Kubeconfig::read_from(file)?, &options).await?,
-            (None, Some(_)) => Config::from_kubeconfig(&options).await?,
-            (None, None) => Config::infer().await?,
-        };
+        let mut config = kubeconfig::load(self.kubeconfig.as_deref(), self.context.as_deref()).await?;
         if let Some(namespace) = self.namespace.as_ref().filter(|namespace| !namespace.is_empty()) {
             config.default_namespace.clone_from(namespace);
         }
