@@ -6,8 +6,9 @@
 //! import`, `k3s ctr images import`, `kind load image-archive`, `docker load`, `podman load` and `skopeo` read the files.
 
 mod dev;
+mod libraries;
 mod oci;
-mod rootfs;
+pub mod rootfs;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -165,7 +166,7 @@ pub fn pack(
 ) -> Result<(Names, Vec<PathBuf>)> {
     let scratch = tempfile::tempdir()?;
     let mut rootfs = RootFs::with_basics();
-    rootfs.add_authorities()?;
+    rootfs.add_authorities(Path::new("/"))?;
     for (_, name) in image.programs {
         let program = programs.join(name);
         ensure!(program.is_file(), "{} is not built", program.display());
@@ -182,7 +183,7 @@ pub fn pack(
     let mut tools = Vec::new();
     match image.shell {
         Shell::None => {}
-        Shell::Busybox => rootfs.add_shell(Path::new("/bin/busybox"))?,
+        Shell::Busybox => _ = rootfs.add_shell(Path::new("/bin/busybox"))?,
         Shell::LikeKafka => (config, tools) = (dev::config(), dev::add(&mut rootfs, scratch.path())?),
     }
     let layer = scratch.path().join("layer.tar");

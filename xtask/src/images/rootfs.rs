@@ -7,13 +7,20 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
+
+use super::libraries::{self, Library};
 
 /// The user and group id of the programs.
 pub const USER: u32 = 10_001;
-/// Where Debian, Fedora and SUSE have their certificate authorities. Images have them at the first path.
-const AUTHORITIES: [&str; 3] =
-    ["etc/ssl/certs/ca-certificates.crt", "etc/pki/tls/certs/ca-bundle.crt", "etc/ssl/ca-bundle.pem"];
+/// Where distributions have their certificate authorities: Debian and Arch, Fedora, older Red Hat, and SUSE. Images have them
+/// at the first path.
+const AUTHORITIES: [&str; 4] = [
+    "etc/ssl/certs/ca-certificates.crt",
+    "etc/pki/ca-trust/extracted/pem/tls-ca-bundle.pem",
+    "etc/pki/tls/certs/ca-bundle.crt",
+    "etc/ssl/ca-bundle.pem",
+];
 
 /// The content by path, without a leading slash. Parent directories are added automatically.
 pub struct RootFs(BTreeMap<String, Node>);
@@ -61,10 +68,16 @@ impl RootFs {
         self.0.insert(path.to_owned(), Node { mode, owner, kind });
     }
 
-    /// Adds the certificate authorities of this machine.
-    pub fn add_authorities(&mut self) -> Result<()> {
-        let file = AUTHORITIES.iter().map(|path| Path::new("/").join(path)).find(|file| file.is_file());
-        let file = file.context("this machine has no certificate authorities: install ca-certificates")?;
+    /// Adds the certificate authorities of the machine with this root directory.
+    pub fn add_authorities(&mut self, machine: &Path) -> Result<()> {
+        let file = AUTHORITIES.iter().map(|path| machine.join(path)).find(|file| file.is_file());
+        let missing = || {
+            format!(
+                "found no certificate authorities at /{}: install ca-certificates",
+                AUTHORITIES.join(" or /")
+            )
+        };
+        let file = file.with_context(missing)?;
         self.put(AUTHORITIES[0], 0o644, 0, Kind::Copy(file));
         Ok(())
     }
@@ -92,44 +105,38 @@ impl RootFs {
         Ok(())
     }
 
-    /// Adds a program to `/usr/bin`, and its shared libraries with the paths that they have on this machine.
+    pub fn add_file(&mut self, path: &str, file: &Path) {
+        self.put(path, 0o644, 0, Kind::Copy(file.to_owned()));
+    }
+
+    pub fn add_script(&mut self, path: &str, text: &str) {
+        self.put(path, 0o755, 0, Kind::Text(text.to_owned()));
+    }
+
+    /// Adds a program to `/usr/bin`, with its shared libraries.
     pub fn add_program(&mut self, name: &str, program: &Path) -> Result<()> {
-        for library in libraries(program)? {
-            self.add_library(&library)?;
+        self.add_program_with(name, program, libraries::of(program)?);
+        Ok(())
+    }
+
+    fn add_program_with(&mut self, name: &str, program: &Path, libraries: Vec<Library>) {
+        for Library { in_image, on_machine } in libraries {
+            self.put(in_image.to_string_lossy().trim_start_matches('/'), 0o755, 0, Kind::Copy(on_machine));
         }
         self.put(&format!("usr/bin/{name}"), 0o755, 0, Kind::Copy(program.to_owned()));
-        Ok(())
     }
 
-    fn add_library(&mut self, library: &Path) -> Result<()> {
-        let path = library.to_str().with_context(|| format!("{library:?} is not valid UTF-8"))?;
-        self.put(path.trim_start_matches('/'), 0o755, 0, Kind::Copy(library.to_owned()));
-        if !path.ends_with("/libc.so.6") {
-            return Ok(());
-        }
-        // Older versions of glibc load these modules when they resolve a host name; in newer ones they are empty.
-        for module in ["libnss_files.so.2", "libnss_dns.so.2", "libresolv.so.2"] {
-            let module = library.with_file_name(module);
-            if module.is_file() {
-                self.add_library(&module)?;
-            }
-        }
-        Ok(())
-    }
-
-    /// The shared libraries and the dynamic loader. They have the same paths on this machine.
+    /// The shared libraries and the dynamic loader, by their paths on this machine.
     pub fn libraries(&self) -> Vec<PathBuf> {
-        self.0
-            .keys()
-            .filter(|path| path.contains(".so.") || path.ends_with(".so"))
-            .map(|path| Path::new("/").join(path))
-            .collect()
+        let libraries = self.0.iter().filter(|(path, _)| path.contains(".so.") || path.ends_with(".so"));
+        let source = |node: &Node| if let Kind::Copy(file) = &node.kind { Some(file.clone()) } else { None };
+        libraries.filter_map(|(_, node)| source(node)).collect()
     }
 
-    /// Adds a shell and the usual tools, if this machine has a static busybox.
-    pub fn add_shell(&mut self, busybox: &Path) -> Result<()> {
-        if !busybox.is_file() || !libraries(busybox)?.is_empty() {
-            return Ok(());
+    /// Adds a shell and the usual tools, if this machine has a static busybox. Returns whether it has.
+    pub fn add_shell(&mut self, busybox: &Path) -> Result<bool> {
+        if !busybox.is_file() || !libraries::of(busybox)?.is_empty() {
+            return Ok(false);
         }
         let list = Command::new(busybox).arg("--list").output()?;
         ensure!(list.status.success(), "{} --list failed with {}", busybox.display(), list.status);
@@ -137,7 +144,17 @@ impl RootFs {
         for tool in String::from_utf8_lossy(&list.stdout).lines().filter(|tool| *tool != "busybox") {
             self.put(&format!("bin/{tool}"), 0o777, 0, Kind::Link("busybox".to_owned()));
         }
-        Ok(())
+        Ok(true)
+    }
+
+    /// Creates the files in a directory, as this user's.
+    pub fn unpack(&self, dir: &Path) -> Result<()> {
+        let layer = tempfile::NamedTempFile::new_in(dir.parent().context("a directory without a parent")?)?;
+        self.write(layer.path())?;
+        let mut archive = tar::Archive::new(layer.as_file());
+        archive.set_preserve_permissions(true);
+        archive.unpack(dir)?;
+        Ok(std::fs::set_permissions(dir, std::fs::Permissions::from_mode(0o755))?)
     }
 
     /// Writes the layer as a tar file.
@@ -184,64 +201,71 @@ pub fn header(mode: u32) -> tar::Header {
     header
 }
 
-/// The shared libraries of a program, and its dynamic loader, according to `ldd`. Empty for a static program.
-fn libraries(program: &Path) -> Result<Vec<PathBuf>> {
-    let output =
-        Command::new("ldd").arg(program).env_remove("LD_PRELOAD").output().context("cannot run ldd")?;
-    let (stdout, stderr) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
-    if !output.status.success() {
-        ensure!(
-            stdout.contains("not a dynamic executable") || stderr.contains("not a dynamic executable"),
-            "ldd {} failed with {}: {}",
-            program.display(),
-            output.status,
-            stderr.trim()
-        );
-        return Ok(Vec::new());
-    }
-    parse_ldd(&stdout).with_context(|| format!("the libraries of {}", program.display()))
-}
-
-fn parse_ldd(output: &str) -> Result<Vec<PathBuf>> {
-    let mut found = Vec::new();
-    for line in output.lines().map(str::trim).filter(|line| !line.is_empty()) {
-        let (name, target) = line.split_once(" => ").unwrap_or((line, line));
-        if target.starts_with("not found") {
-            bail!("{name} is missing on this machine");
-        }
-        // Remove the load address at the end. Entries without a path, such as the vDSO, are provided by the kernel.
-        let path = target.split(" (").next().unwrap_or(target);
-        if path.starts_with('/') {
-            found.push(PathBuf::from(path));
-        }
-    }
-    found.sort();
-    found.dedup();
-    Ok(found)
-}
-
 #[cfg(test)]
 mod tests {
+    use chronik_rig::process::Run;
+    use chronik_rig::system::{on_path, skip};
+
     use super::*;
 
+    /// What `ldd` would print for this program if its loader were a link, as on Arch, and its other libraries were found only
+    /// through `LD_LIBRARY_PATH`, in `elsewhere`.
+    fn unusual_listing(usual: &str, elsewhere: &Path) -> String {
+        let mut listing = String::new();
+        for Library { in_image, on_machine } in libraries::place(usual).unwrap() {
+            let name = in_image.file_name().unwrap().to_str().unwrap();
+            let copy = elsewhere.join(name);
+            std::fs::copy(&on_machine, &copy).unwrap();
+            listing += &match name {
+                "libc.so.6" => format!("\t{name} => {} (0x01)\n", on_machine.display()),
+                _ if name.starts_with("ld-") => {
+                    format!("\t{} => {} (0x02)\n", in_image.display(), copy.display())
+                }
+                _ => format!("\t{name} => {} (0x03)\n", copy.display()),
+            };
+        }
+        listing
+    }
+
     #[test]
-    fn the_output_of_ldd_is_parsed() {
-        let output = "\tlinux-vdso.so.1 (0x00007ffd)\n\
-                    \tlibgcc_s.so.1 => /lib/x86_64-linux-gnu/libgcc_s.so.1 (0x00007f01)\n\
-                    \tlibc.so.6 => /lib/x86_64-linux-gnu/libc.so.6 (0x00007f02)\n\
-                    \t/lib64/ld-linux-x86-64.so.2 (0x00007f03)\n";
-        let found = parse_ldd(output).unwrap();
-        let names: Vec<_> = found.iter().map(|path| path.to_str().unwrap()).collect();
-        assert_eq!(
-            names,
-            [
-                "/lib/x86_64-linux-gnu/libc.so.6",
-                "/lib/x86_64-linux-gnu/libgcc_s.so.1",
-                "/lib64/ld-linux-x86-64.so.2"
-            ]
-        );
-        assert!(parse_ldd("\tstatically linked\n").unwrap().is_empty());
-        assert!(parse_ldd("\tlibz.so.1 => not found\n").is_err());
+    fn a_program_starts_inside_its_root_wherever_the_machine_has_its_libraries() -> Result<()> {
+        let chroot = on_path("chroot").context("no chroot")?;
+        let run_in = |root: &Path, line: &[&str]| {
+            let prefix: &[&str] =
+                if rustix::process::geteuid().is_root() { &[] } else { &["unshare", "--map-root-user"] };
+            Run::new("env")
+                .args(["-u", "LD_LIBRARY_PATH"])
+                .args(prefix)
+                .args([&chroot, root])
+                .args(line)
+                .output()
+        };
+        if let Err(why) = run_in(Path::new("/"), &["true"]) {
+            return skip(format!("cannot change the root directory: {why}"));
+        }
+
+        let (work, program) = (tempfile::tempdir()?, std::env::current_exe()?);
+        let usual = libraries::ldd(&program)?;
+        for (layout, listing) in [("unusual", unusual_listing(&usual, work.path())), ("usual", usual)] {
+            let mut rootfs = RootFs::with_basics();
+            rootfs.add_program_with("test", &program, libraries::place(&listing)?);
+            rootfs.unpack(&work.path().join(layout))?;
+            run_in(&work.path().join(layout), &["/usr/bin/test", "--list"]).context(layout)?;
+        }
+        Ok(())
+    }
+
+    #[test]
+    fn the_authorities_of_fedora_are_found() {
+        let machine = tempfile::tempdir().unwrap();
+        let mut rootfs = RootFs::with_basics();
+        assert!(rootfs.add_authorities(machine.path()).is_err());
+
+        let dir = machine.path().join("etc/pki/ca-trust/extracted/pem");
+        std::fs::create_dir_all(&dir).unwrap();
+        std::fs::write(dir.join("tls-ca-bundle.pem"), "").unwrap();
+        rootfs.add_authorities(machine.path()).unwrap();
+        assert!(rootfs.0.contains_key("etc/ssl/certs/ca-certificates.crt"));
     }
 
     #[test]
