@@ -1,12 +1,13 @@
 //! `cargo xtask quickstart`: from a clone to three brokers in a Kubernetes on this machine.
 
+mod checks;
 mod distribution;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Instant;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use chronik_rig::workspace::{profile_dir, succeed};
 use distribution::Distribution;
 use serde_json::Value;
@@ -62,7 +63,7 @@ impl Kubernetes {
 pub fn run(root: &Path, args: &Args) -> Result<()> {
     let begun = Instant::now();
     let kubernetes = Kubernetes::current()?;
-    let distribution = check(&kubernetes)?;
+    let distribution = checks::before_build(&kubernetes)?;
     let helm = release::helm(root, args.helm.clone())?;
     let programs = std::path::absolute(args.bin_dir.clone().map_or_else(|| build(root), Ok)?)?;
 
@@ -78,6 +79,7 @@ pub fn run(root: &Path, args: &Args) -> Result<()> {
     ]);
     for (image, value) in CHART_IMAGES {
         let names = load_image(root, image, &programs, &distribution)?;
+        checks::image_starts(&kubernetes, &format!("{}:{}", names.repository, names.chart_tag))?;
         install.arg("--set-string").arg(format!("{value}.repository={}", names.repository));
         install.arg("--set-string").arg(format!("{value}.tag={}", names.chart_tag));
     }
@@ -101,26 +103,6 @@ pub fn run(root: &Path, args: &Args) -> Result<()> {
     Ok(())
 }
 
-/// Everything that can be checked before the long build.
-fn check(kubernetes: &Kubernetes) -> Result<Distribution> {
-    let context = kubernetes.context()?;
-    let nodes = kubernetes.list("nodes").with_context(|| format!("cannot reach the context {context}"))?;
-    let distribution = Distribution::of(&context, &nodes)?;
-
-    let own = images::architecture();
-    let is_own = |node: &Value| node["status"]["nodeInfo"]["architecture"] == own;
-    ensure!(nodes.iter().all(is_own), "the nodes of {context} cannot run programs for {own}");
-
-    let is_default = |class: &Value| {
-        class["metadata"]["annotations"]["storageclass.kubernetes.io/is-default-class"] == "true"
-    };
-    ensure!(
-        kubernetes.list("storageclasses")?.iter().any(is_default),
-        "{context} has no default StorageClass, which the example needs: see docs/kubernetes/volumes.md"
-    );
-    Ok(distribution)
-}
-
 /// The build of the README's `cargo run`, and the operator.
 fn build(root: &Path) -> Result<PathBuf> {
     succeed(images::cargo(root).args(["build", "--bin", "chronik", "--bin", "chronik-operator"]))?;
@@ -138,7 +120,7 @@ fn load_image(
     let dir = tempfile::tempdir_in(crate::target_dir(root))?;
     let file = std::path::absolute(dir.path().join(image.file_name()))?;
     let (names, _) = images::pack(image, Destination::Nodes, programs, &file)?;
-    stdout_of(&mut distribution.load_command(&file))?;
+    succeed(&mut distribution.load_command(&file)?)?;
     Ok(names)
 }
 

@@ -23,6 +23,13 @@ pub async fn run(stage: &Stage, figures: &Figures) -> Result<()> {
     ensure!(!refused.status.success() && error.contains("nothing was installed"), "another context: {error}");
 
     imitate_kind(stage).await?;
+    write_kind(stage, "echo cannot load")?;
+    let unloaded = quickstart(stage).await?;
+    let said = String::from_utf8_lossy(&[unloaded.stdout, unloaded.stderr].concat()).into_owned();
+    let is_explained = said.contains("cannot load\n") && said.contains("the node does not have the image");
+    ensure!(!unloaded.status.success() && is_explained, "a load that fails with status 0: {said}");
+
+    write_kind(stage, &stage.kubernetes.load_script("\"$5\""))?;
     let begun = Instant::now();
     let done = quickstart(stage).await?;
     let printed = String::from_utf8_lossy(&done.stdout);
@@ -48,11 +55,16 @@ async fn quickstart(stage: &Stage) -> Result<Output> {
     Ok(Command::new(xtask).args(["quickstart", "--bin-dir"]).arg(programs).output().await?)
 }
 
-async fn imitate_kind(stage: &Stage) -> Result<()> {
+/// The stand-in runs `load` when it is to load an image.
+fn write_kind(stage: &Stage, load: &str) -> Result<()> {
     let kind = stage.kubernetes.bin().join("kind");
+    let list = r#"[ "$*" = "get clusters" ] && exec echo trial"#;
     let check = r#"[ "$1 $2 $3 $4" = "load image-archive --name trial" ]"#;
-    std::fs::write(&kind, format!("#!/bin/sh\n{check} && {}\n", stage.kubernetes.load_script("\"$5\"")))?;
-    std::fs::set_permissions(kind, std::fs::Permissions::from_mode(0o755))?;
+    std::fs::write(&kind, format!("#!/bin/sh\n{list}\n{check} && {load}\n"))?;
+    Ok(std::fs::set_permissions(kind, std::fs::Permissions::from_mode(0o755))?)
+}
+
+async fn imitate_kind(stage: &Stage) -> Result<()> {
     stage
         .kubectl(&["patch", "node", "n1", "-p", r#"{"spec": {"providerID": "kind://docker/trial/n1"}}"#])
         .await?;

@@ -1,10 +1,13 @@
 //! The distributions of Kubernetes that run on a developer's machine, and how each imports an image.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::{Result, bail};
+use anyhow::{Context, Result, bail, ensure};
+use chronik_rig::system::on_path;
 use serde_json::Value;
+
+use crate::release::stdout_of;
 
 /// With the name of the cluster or profile.
 #[derive(Debug, PartialEq, Eq)]
@@ -38,19 +41,43 @@ impl Distribution {
         }
     }
 
-    pub fn load_command(&self, archive: &Path) -> Command {
+    /// The path of the program that loads images. `sudo` may search fewer directories than `PATH` has.
+    fn loader(&self) -> Result<PathBuf> {
+        let name = self.name();
+        let program = on_path(name).or_else(|| on_path(&format!("/usr/local/bin/{name}")));
+        program.with_context(|| format!("this needs the program {name}, to load the images into the nodes"))
+    }
+
+    /// Fails if the images could not be loaded later.
+    pub fn check_loader(&self) -> Result<()> {
+        let loader = self.loader()?;
+        if let Distribution::Kind(cluster) = self {
+            // Docker Desktop's nodes are those of kind, too, but it hides their containers by default.
+            let known = stdout_of(Command::new(loader).args(["get", "clusters"]))?;
+            ensure!(
+                known.lines().any(|line| line == cluster),
+                "kind does not know the cluster {cluster}. In Docker Desktop, turn on \"Show system containers\""
+            );
+        }
+        Ok(())
+    }
+
+    pub fn load_command(&self, archive: &Path) -> Result<Command> {
         let words = match self {
-            Distribution::Kind(cluster) => vec!["kind", "load", "image-archive", "--name", cluster],
-            Distribution::K3d(cluster) => vec!["k3d", "image", "import", "--cluster", cluster],
-            Distribution::Minikube(profile) => vec!["minikube", "image", "load", "--profile", profile],
-            Distribution::K3s if rustix::process::geteuid().is_root() => {
-                vec!["k3s", "ctr", "images", "import"]
-            }
-            Distribution::K3s => vec!["sudo", "k3s", "ctr", "images", "import"],
+            Distribution::Kind(cluster) => vec!["load", "image-archive", "--name", cluster],
+            // The default mode only logs a failure.
+            Distribution::K3d(cluster) => vec!["image", "import", "--mode", "direct", "--cluster", cluster],
+            Distribution::Minikube(profile) => vec!["image", "load", "--profile", profile],
+            Distribution::K3s => vec!["ctr", "images", "import"],
         };
-        let mut command = Command::new(words[0]);
-        command.args(&words[1..]).arg(archive);
-        command
+
+        let mut command = Command::new(self.loader()?);
+        if *self == Distribution::K3s && !rustix::process::geteuid().is_root() {
+            command = Command::new("sudo");
+            command.arg(self.loader()?);
+        }
+        command.args(words).arg(archive);
+        Ok(command)
     }
 }
 
