@@ -10,7 +10,7 @@ use rustix::process::Signal;
 
 use super::node::processes_of_node;
 use super::process::{is_running, output, run, signal, wait};
-use super::{Kubernetes, NODES_MAX, POINTER, STATE, SYSCTLS, ip};
+use super::{Kubernetes, NODES_MAX, POINTER, STATE, SYSCTLS, ip, requirements};
 
 /// Removes the Kubernetes cluster that is up, and all that is left of one. Nothing is done if there is none.
 pub fn down() -> Result<()> {
@@ -25,11 +25,8 @@ pub fn down() -> Result<()> {
         }
     }
     end_processes(run_dir)?;
-    // containerd makes some in hierarchies that we did not name.
-    for hierarchy in std::fs::read_dir("/sys/fs/cgroup").into_iter().flatten().flatten() {
-        for node in 1..=NODES_MAX {
-            remove_cgroups(&hierarchy.path().join(format!("kn{node}")));
-        }
+    for node in 1..=NODES_MAX {
+        requirements::cgroups(node).remove();
     }
     for name in std::iter::once("kc".to_owned()).chain((1..=NODES_MAX).map(|n| format!("kn{n}"))) {
         if Path::new("/run/netns").join(&name).exists() {
@@ -77,20 +74,6 @@ fn end_processes(run_dir: &Path) -> Result<()> {
         left.iter().for_each(|pid| signal(*pid, Signal::KILL));
         left.is_empty()
     })
-}
-
-/// A cgroup goes when it has no processes and none below.
-fn remove_cgroups(cgroup: &Path) {
-    remove_cgroups_below(cgroup);
-    let _ = std::fs::remove_dir(cgroup);
-}
-
-pub(super) fn remove_cgroups_below(cgroup: &Path) {
-    for entry in std::fs::read_dir(cgroup).into_iter().flatten().flatten() {
-        if entry.path().is_dir() {
-            remove_cgroups(&entry.path());
-        }
-    }
 }
 
 fn unmount(run_dir: &Path) -> Result<()> {

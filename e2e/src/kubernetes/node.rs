@@ -10,7 +10,7 @@ use rustix::process::Signal;
 use serde_json::json;
 
 use super::process::{self, output, signal, wait};
-use super::{Kubernetes, NODES_MAX, clean, requirements};
+use super::{Kubernetes, NODES_MAX, requirements};
 
 /// Runs containerd where a node's directories are the usual ones. The CNI plugins' names for network namespaces stay
 /// inside.
@@ -50,9 +50,7 @@ impl Kubernetes {
             self.node_files(node)?;
         }
         // As a reboot does. The kubelet would spend seconds on each dead container, and exit if that takes half a minute.
-        for cgroup in requirements::cgroups(node) {
-            clean::remove_cgroups_below(&cgroup);
-        }
+        requirements::cgroups(node).clear();
         self.start_containerd(node)?;
         if is_new {
             self.images.iter().try_for_each(|image| self.load_image(node, image))?;
@@ -137,14 +135,7 @@ impl Kubernetes {
         for name in ["containerd", "kubelet", "cni/net.d", "cnidata", "logs/pods", "logs/containers"] {
             std::fs::create_dir_all(dir.join(name))?;
         }
-        for cgroup in requirements::cgroups(node) {
-            std::fs::create_dir_all(&cgroup).with_context(|| cgroup.display().to_string())?;
-        }
-        // A new cpuset takes no processes before it has processors and memory.
-        for name in ["cpuset.cpus", "cpuset.mems"] {
-            let of_all = std::fs::read_to_string(Path::new("/sys/fs/cgroup/cpuset").join(name))?;
-            std::fs::write(Path::new("/sys/fs/cgroup/cpuset").join(format!("kn{node}")).join(name), of_all)?;
-        }
+        requirements::cgroups(node).create()?;
         let ipam = json!({
             "type": "host-local", "dataDir": dir.join("cnidata"),
             "ranges": [[{"subnet": format!("10.88.{node}.0/24")}]], "routes": [{"dst": "0.0.0.0/0"}],
@@ -165,17 +156,7 @@ impl Kubernetes {
 
 /// The processes in the node's cgroups.
 pub(super) fn processes_of_node(node: u32) -> Vec<u32> {
-    let mut pids = Vec::new();
-    let mut dirs: Vec<PathBuf> = requirements::cgroups(node)
-        .into_iter()
-        .filter(|dir| dir.starts_with("/sys/fs/cgroup/pids"))
-        .collect();
-    while let Some(dir) = dirs.pop() {
-        let procs = std::fs::read_to_string(dir.join("cgroup.procs")).unwrap_or_default();
-        pids.extend(procs.lines().filter_map(|line| line.parse::<u32>().ok()));
-        let below = std::fs::read_dir(&dir).into_iter().flatten().flatten();
-        dirs.extend(below.map(|entry| entry.path()).filter(|path| path.is_dir()));
-    }
+    let mut pids = requirements::cgroups(node).processes();
     pids.retain(|pid| process::is_running(*pid));
     pids
 }

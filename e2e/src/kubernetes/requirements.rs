@@ -1,19 +1,15 @@
 //! What a machine needs to run the Kubernetes of the tests.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
+use chronik_rig::cgroup::Tree;
 use chronik_rig::system::{Missing, NAMESPACES, NODES, OPENSSL};
 
 use super::process::run;
 
-/// The hierarchies in which a node has a cgroup. The kubelet is told to use cgroups of version 1.
-const HIERARCHIES: [&str; 9] =
-    ["cpu", "cpuacct", "cpuset", "memory", "devices", "freezer", "blkio", "pids", "systemd"];
-
 /// A node's cgroups.
-pub fn cgroups(node: u32) -> Vec<PathBuf> {
-    let dir = |name: &&str| Path::new("/sys/fs/cgroup").join(name).join(format!("kn{node}"));
-    HIERARCHIES.iter().map(dir).collect()
+pub fn cgroups(node: u32) -> Tree {
+    Tree { name: format!("kn{node}") }
 }
 
 /// Why this machine cannot have the Kubernetes cluster; `None` if it can, as far as can be seen without trying.
@@ -24,12 +20,11 @@ pub fn why_not() -> Option<String> {
     if !rustix::process::geteuid().is_root() {
         return Some("not root".to_owned());
     }
-    for name in HIERARCHIES {
-        let probe = Path::new("/sys/fs/cgroup").join(name).join("chronik-e2e-probe");
-        if let Err(error) = std::fs::create_dir(&probe) {
-            return Some(format!("no cgroup of version 1 can be made in {name}: {error}"));
-        }
-        let _ = std::fs::remove_dir(&probe);
+    let probe = Tree { name: "chronik-e2e-probe".to_owned() };
+    let created = probe.create();
+    probe.remove();
+    if let Err(error) = created {
+        return Some(format!("no cgroups: {error:#}"));
     }
     if let Err(error) = run("unshare", &["--net", "--mount", "mount", "-t", "tmpfs", "tmpfs", "/mnt"]) {
         return Some(format!("no namespaces: {error:#}"));
