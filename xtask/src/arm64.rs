@@ -2,7 +2,6 @@
 //!
 //! Other machines run it under QEMU. That has no io_uring, and does not show the weaker memory order of Arm processors.
 
-use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -13,6 +12,8 @@ use chronik_rig::server::Server;
 use chronik_rig::system::{Missing, Program};
 use chronik_rig::workspace::{cargo, succeed, target_dir};
 
+use crate::smoke::keeps_records;
+
 const TARGET: &str = "aarch64-unknown-linux-gnu";
 const IS_NATIVE: bool = cfg!(target_arch = "aarch64");
 const QEMU: Program = ("qemu-aarch64", "qemu-user");
@@ -20,9 +21,6 @@ const GCC: Program = ("aarch64-linux-gnu-gcc", "gcc-aarch64-linux-gnu");
 const LIBC: Program = ("/usr/aarch64-linux-gnu/lib/libc.so", "libc6-dev-arm64-cross");
 /// Where that package has the dynamic loader and the shared libraries.
 const LIBRARIES: &str = "/usr/aarch64-linux-gnu";
-/// Checksums and codecs have code of their own for each architecture.
-const CODECS: [&str; 5] = ["none", "gzip", "snappy", "lz4", "zstd"];
-const RECORDS_PER_CODEC: usize = 200;
 
 /// Build the broker for arm64, and test it under QEMU.
 #[derive(clap::Args)]
@@ -43,32 +41,7 @@ pub fn run(root: &Path, args: &Args) -> Result<()> {
     broker.wait_ready()?;
     println!("{}", broker.wait_for_line(&["WAL engine"])?);
 
-    let bootstrap = broker.bootstrap.clone();
-    let tool = |args: &[&str]| {
-        let mut tool = command(&program);
-        tool.args(args).args(["--bootstrap", &bootstrap]);
-        tool
-    };
-    Run::from(tool(&["topics", "create", "arm64", "--partitions", "1"])).output()?;
-    let (input, mut produced) = (work.path().join("input"), String::new());
-    for codec in CODECS {
-        let lines: Vec<String> =
-            (0..RECORDS_PER_CODEC).map(|n| format!("record {n} with {codec}\n")).collect();
-        fs::write(&input, lines.concat())?;
-        succeed(tool(&["produce", "--topic", "arm64", "--compression", codec]).stdin(File::open(&input)?))?;
-        produced.extend(lines);
-    }
-
-    broker.kill()?;
-    broker.start_again()?;
-    broker.wait_ready()?;
-    let consumed = Run::from(tool(&["consume", "--topic", "arm64"])).output()?.text();
-    let count = produced.lines().count();
-    ensure!(
-        consumed == produced,
-        "{} records were read, which are not the {count} written",
-        consumed.lines().count()
-    );
+    let count = keeps_records(&mut broker, || command(&program), work.path())?;
     broker.stop()?;
     println!("the broker for arm64 has all {count} records after a kill");
     Ok(())

@@ -8,6 +8,7 @@ mod e2e;
 mod failover;
 mod fuzz;
 mod images;
+mod kernel;
 mod lifecycle;
 #[cfg(test)]
 mod module_tests;
@@ -16,6 +17,7 @@ mod quickstart;
 mod release;
 mod seeds;
 mod shapes;
+mod smoke;
 mod test;
 mod versions;
 #[cfg(test)]
@@ -94,6 +96,8 @@ enum Task {
     Release(release::Args),
     /// Build the broker for arm64, and test it under QEMU.
     Arm64(arm64::Args),
+    /// Test the broker on Linux 6.1 with cgroups v2, in a virtual machine.
+    Kernel(kernel::Args),
     /// Generate the tables in the READMEs of the charts, or check charts and documents.
     Charts(charts::Args),
     /// Test the alerts of the operator's chart with promtool.
@@ -146,6 +150,7 @@ fn run(task: &Task) -> Result<()> {
         Task::DevImage(args) => dev_image::run(&root, args),
         Task::Release(args) => release::run(&root, args),
         Task::Arm64(args) => arm64::run(&root, args),
+        Task::Kernel(args) => kernel::run(&root, args),
         Task::Charts(args) => charts::run(&root, args),
         Task::Alerts(args) => monitoring::alerts(&root, args),
         Task::Page(args) => monitoring::page(&root, args),

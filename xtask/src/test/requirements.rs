@@ -57,6 +57,7 @@ fn programs(step: &Step, level: Level) -> Vec<Program> {
         "failover" | "lifecycle" => NAMESPACES.to_vec(),
         "page" => [&NODE_JS[..], &[("chromium", "chromium")]].concat(),
         "image" => crate::dev_image::programs(),
+        "kernel" => crate::kernel::programs(),
         "fuzz" | "fuzzers" => vec![("g++", "g++")],
         "counts" => vec![("valgrind", "valgrind"), ("perl", "perl")],
         "alerts" => [&DOWNLOADS[..], &[("promtool", "prometheus")]].concat(),

@@ -17,7 +17,7 @@ use crate::{cargo, programs};
 /// In the order in which they start. Kubernetes and Kafka's clients come last: their sessions and retries go by the clock, and by
 /// then the side lane is nearly done.
 #[rustfmt::skip]
-pub static STEPS: [Step; 32] = [
+pub static STEPS: [Step; 33] = [
     step("format", "rustfmt finds nothing to change", Push, Main, &[], format),
     step("build", "builds the programs without optimisation", Push, Main, &[], build),
     step("broker", "builds the optimised broker, simulator and crash tests", Full, Side, &[], broker),
@@ -55,6 +55,7 @@ pub static STEPS: [Step; 32] = [
     step("tier", "real clients read from a real S3 server, over failovers", Full, Side, &["broker"], tier),
     step("share", "real share consumers work through a queue, over failovers", Full, Side, &["broker"], share),
     step("image", "chronik-dev works as Testcontainers and Compose start it", Full, Side, &["broker"], image),
+    step("kernel", "the broker on Linux 6.1 with cgroups v2 and XFS, in a virtual machine", Full, Side, &["broker"], kernel),
     step("counts", "a request costs no more instructions and allocations than expected", Full, Side, &["broker"], counts),
     step("fuzz", "every decoder under libFuzzer", Full, Side, &["fuzzers"], fuzz),
 ];
@@ -221,7 +222,7 @@ fn lifecycle(shell: &Shell<'_>) -> Result<()> {
     with_programs(shell, "lifecycle", &[])
 }
 
-/// Skips itself without root and cgroups v1, unless CHRONIK_E2E=required.
+/// Skips itself without root and cgroups, unless CHRONIK_E2E=required.
 fn memory(shell: &Shell<'_>) -> Result<()> {
     with_programs(shell, "memory", &["--minutes", "2", "--scale", "10", "--set", "chronik.worker.threads=64"])
 }
@@ -243,6 +244,10 @@ fn bench(shell: &Shell<'_>) -> Result<()> {
 
 fn image(shell: &Shell<'_>) -> Result<()> {
     with_programs(shell, "dev-image", &[])
+}
+
+fn kernel(shell: &Shell<'_>) -> Result<()> {
+    with_broker(shell, "kernel", &[], "--program")
 }
 
 fn counts(shell: &Shell<'_>) -> Result<()> {
