@@ -56,11 +56,16 @@ jobs:
           # The expected instruction counts hold only for the machine on which they were taken.
           options=(--install --skip counts)
           if [ "$LEVEL" != full ]; then options+=("--$LEVEL"); fi
-          if [ "$RUNNER_ENVIRONMENT" = github-hosted ]; then
-            echo "::notice::The steps e2e and memory are left out: they need cgroups v1, which GitHub's runners do not have."
-            options+=(--skip e2e --skip memory)
-          fi
+          if [ "$RUNNER_ENVIRONMENT" = github-hosted ]; then options+=(--skip e2e); fi
           # Faults of disks and networks need root.
+          sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" cargo xtask test "${options[@]}"
+      # Its nodes have never run with cgroups v2, which these runners have, so a failure does not block a release.
+      - name: Test the operator on Kubernetes
+        if: runner.environment == 'github-hosted'
+        continue-on-error: true
+        run: |
+          options=(--install e2e)
+          if [ "$LEVEL" != full ]; then options+=("--$LEVEL"); fi
           sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" cargo xtask test "${options[@]}"
       - name: Take back root's files, for the cache and the next checkout
         if: always()

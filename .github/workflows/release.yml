@@ -64,6 +64,8 @@ jobs:
       - name: Build
         run: cargo xtask release dist --registry "$REGISTRY" ${{ matrix.options }}
         env:
+          # In the container, git refuses the checkout, which belongs to another user.
+          GIT_COMMIT: ${{ github.sha }}
           REGISTRY: ${{ needs.names.outputs.registry }}
       - name: Test the broker, since CI runs only on amd64
         if: matrix.architecture == 'arm64'
