@@ -201,7 +201,9 @@ impl LinkService {
             let memory = self.groups.memory();
             let free_bytes =
                 memory.limit().saturating_sub(memory.used()) * self.metadata.image().brokers().len();
-            findings.notes.extend(budget_note(&client.group_offsets(&groups, false).await?, free_bytes));
+            // The preview is useful without this estimate, as while a coordinator of the source is loading.
+            let offsets = client.group_offsets(&groups, false).await;
+            findings.notes.extend(offsets.ok().and_then(|offsets| budget_note(&offsets, free_bytes)));
         }
         if source.topics.contains_key(schemas::TOPIC) {
             let mut void_schemas = VoidSchemas::default();

@@ -98,7 +98,7 @@ impl RefusedBatches {
         });
     }
 
-    /// Stops waiting for a batch that is refused for good. Later ones still wait for those before it.
+    /// Stops waiting for a batch that will never be accepted. Later ones still wait for those before it.
     pub fn give_up(&self, batch: &ProducedBatch<'_>, now_ms: i64) {
         self.update(batch, now_ms, |periods, key, header| {
             let Some(refused) = periods.get_mut(key).filter(|refused| refused.reaches(header)) else {
