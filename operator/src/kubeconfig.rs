@@ -5,38 +5,64 @@
 use std::env;
 use std::net::IpAddr;
 use std::os::unix::process::CommandExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use axum::http::Uri;
 use hyper_util::client::proxy::matcher::Matcher;
 use kube::Config;
 use kube::config::{KubeConfigOptions, Kubeconfig};
 
 const NO_PROXY: [&str; 2] = ["NO_PROXY", "no_proxy"];
+const SOCKS_PORT: u16 = 1080;
 
 /// The configuration of a context in a kubeconfig. Without either, it is the usual one, or else that of this pod.
 ///
 /// # Errors
 /// If there is none, or a proxy's address is invalid.
 pub async fn load(file: Option<&Path>, context: Option<&str>) -> Result<Config> {
-    let kubeconfig = match file.map_or_else(Kubeconfig::read, Kubeconfig::read_from) {
-        Err(_) if file.is_none() && context.is_none() => return Ok(Config::infer().await?),
-        kubeconfig => kubeconfig?,
+    let kubeconfig = match file {
+        Some(file) => Kubeconfig::read_from(file)?,
+        None => read_usual_files()?,
     };
+    if file.is_none() && context.is_none() && kubeconfig.current_context.is_none() {
+        return Ok(Config::infer().await?);
+    }
+
     let named = named_proxy(&kubeconfig, context);
     let options = KubeConfigOptions { context: context.map(str::to_owned), ..KubeConfigOptions::default() };
-    let mut config = match Config::from_custom_kubeconfig(kubeconfig, &options).await {
-        Err(_) if file.is_none() && context.is_none() => return Ok(Config::infer().await?),
-        config => config?,
+    let mut config = Config::from_custom_kubeconfig(with_https(kubeconfig), &options).await?;
+    config.proxy_url = match named {
+        Some(url) => Some(parse_proxy(&url).context("cannot use the proxy-url of the kubeconfig")?),
+        None => proxy_for(&config.cluster_url, |name| env::var(name).ok())
+            .map(|url| parse_proxy(&url).context("cannot use the proxy in HTTPS_PROXY or HTTP_PROXY"))
+            .transpose()?,
+    };
+    Ok(config)
+}
+
+/// Merges the files that `KUBECONFIG` lists, or else reads the one in the home directory. Missing files are skipped.
+fn read_usual_files() -> Result<Kubeconfig> {
+    let files: Vec<PathBuf> = match env::var_os("KUBECONFIG").filter(|list| !list.is_empty()) {
+        Some(list) => env::split_paths(&list).collect(),
+        None => env::home_dir().map(|home| home.join(".kube/config")).into_iter().collect(),
     };
 
-    let proxy = named.or_else(|| proxy_for(&config.cluster_url, |name| env::var(name).ok()));
-    // The address may have a password, so it is not shown.
-    config.proxy_url =
-        proxy.map(|url| with_scheme(&url).parse()).transpose().context("the proxy's address is invalid")?;
-    Ok(config)
+    let mut merged = Kubeconfig::default();
+    for file in files.iter().filter(|file| file.exists()) {
+        merged = merged.merge(Kubeconfig::read_from(file)?)?;
+    }
+    Ok(merged)
+}
+
+/// A server may be given as `host:port`.
+fn with_https(mut kubeconfig: Kubeconfig) -> Kubeconfig {
+    let servers = kubeconfig.clusters.iter_mut().filter_map(|named| named.cluster.as_mut()?.server.as_mut());
+    for server in servers.filter(|server| !server.contains("://")) {
+        server.insert_str(0, "https://");
+    }
+    kubeconfig
 }
 
 /// The `proxy-url` of the context's cluster, to which `NO_PROXY` does not apply.
@@ -62,23 +88,35 @@ fn proxy_for(server: &Uri, variable: impl Fn(&str) -> Option<String>) -> Option<
         return None;
     }
 
-    // The matcher knows neither ports nor `*.domain`. An entry with another port matches nothing.
+    // The matcher knows neither ports nor `*.domain`, and takes `.domain` to include the domain itself.
     let port = format!(":{}", server.port_u16().unwrap_or(if is_plain { 80 } else { 443 }));
-    let entries =
-        exceptions.split(',').map(str::trim).map(|entry| entry.strip_suffix(&port).unwrap_or(entry));
-    let entries: Vec<&str> =
-        entries.map(|entry| entry.trim_start_matches('*').trim_matches(['[', ']'])).collect();
+    let entries: Vec<&str> = exceptions
+        .split(',')
+        .map(|entry| entry.trim().strip_suffix(&port).unwrap_or(entry.trim()))
+        .map(|entry| if entry.starts_with("*.") { &entry[1..] } else { entry.trim_matches(['[', ']']) })
+        .filter(|entry| !entry.strip_prefix('.').is_some_and(|domain| domain.eq_ignore_ascii_case(host)))
+        .collect();
     let matcher = Matcher::builder().all("http://proxy").no(entries.join(",")).build();
     matcher.intercept(server).map(|_| proxy)
 }
 
-fn with_scheme(url: &str) -> String {
-    match url.split_once("://") {
-        // `kube` lets the proxy resolve names in either case.
-        Some(("socks5h", rest)) => format!("socks5://{rest}"),
-        Some(_) => url.to_owned(),
-        None => format!("http://{url}"),
-    }
+/// The address may have a password, so no error shows it.
+fn parse_proxy(url: &str) -> Result<Uri> {
+    let (scheme, rest) = url.split_once("://").unwrap_or(("http", url));
+    let (login, address) = rest.rsplit_once('@').unwrap_or(("", rest));
+    let address: Uri = format!("http://{address}").parse().context("its address is invalid")?;
+    let host = address.authority().context("its address has no host")?;
+
+    // `kube` lets a SOCKS proxy resolve names with either scheme.
+    let url = if matches!(scheme, "socks5" | "socks5h") {
+        ensure!(login.is_empty(), "a SOCKS proxy with a user name or password is not supported");
+        format!("socks5://{}:{}", host.host(), host.port_u16().unwrap_or(SOCKS_PORT))
+    } else if login.is_empty() {
+        format!("{scheme}://{host}")
+    } else {
+        format!("{scheme}://{}@{host}", login.replace('@', "%40"))
+    };
+    url.parse().context("its address is invalid")
 }
 
 /// Starts this program again if `NO_PROXY` has an entry that kubectl ignores, such as the empty one after a last comma. `kube`
@@ -122,6 +160,9 @@ mod tests {
             ("https://api.example.com", "proxy.corp", true),
             ("https://api.example.com", "other, example.com", false),
             ("https://api.example.com", "*.example.com", false),
+            ("https://example.com", ".example.com", true),
+            ("https://example.com", "*.example.com", true),
+            ("https://api.example.com", "*example.com", true),
             ("https://api.example.com:6443", "api.example.com:6443", false),
             ("https://api.example.com", "api.example.com:6443", true),
             ("https://192.168.49.2:8443", "192.168.49.0/24", false),
@@ -141,6 +182,21 @@ mod tests {
                 is_proxied,
                 "{server} {no_proxy}"
             );
+        }
+    }
+
+    #[test]
+    fn a_proxy_is_written_as_for_kubectl() {
+        for (written, used) in [
+            ("proxy:3128", "http://proxy:3128/"),
+            ("http://me@corp:p@ss@proxy:3128/", "http://me%40corp:p%40ss@proxy:3128/"),
+            ("socks5h://proxy", "socks5://proxy:1080/"),
+            ("socks5://[::1]:9", "socks5://[::1]:9/"),
+        ] {
+            assert_eq!(parse_proxy(written).unwrap().to_string(), used);
+        }
+        for refused in ["socks5://me:secret@proxy", "http://me:secret@no host"] {
+            assert!(!format!("{:#}", parse_proxy(refused).unwrap_err()).contains("secret"));
         }
     }
 

@@ -22,8 +22,9 @@ fn line_at_proxy(cluster: &str, variables: &[(&str, &str)]) -> Option<String> {
         fill(cluster)
     );
     std::fs::write(&file, kubeconfig).unwrap();
+    let files = format!("/missing:{}", file.path().display());
     let mut plugin = Command::new(env!("CARGO_BIN_EXE_chronik-operator"));
-    plugin.arg0("kubectl-chronik").arg("status").env_clear().env("KUBECONFIG", file.path());
+    plugin.arg0("kubectl-chronik").arg("status").env_clear().env("KUBECONFIG", files);
     let mut plugin = plugin
         .envs(variables.iter().map(|(name, value)| (name, fill(value))))
         .stdout(Stdio::null())
@@ -47,8 +48,9 @@ fn line_at_proxy(cluster: &str, variables: &[(&str, &str)]) -> Option<String> {
 #[test]
 fn a_remote_server_is_reached_through_the_proxy() {
     let variables = [("HTTPS_PROXY", "PROXY"), ("NO_PROXY", "127.0.0.1,.corp,")];
-    let line = line_at_proxy("server: 'https://api.invalid:6443'", &variables);
-    assert_eq!(line.as_deref(), Some("CONNECT api.invalid:6443 HTTP/1.1"));
+    for cluster in ["server: 'https://api.invalid:6443'", "server: 'api.invalid:6443'"] {
+        assert_eq!(line_at_proxy(cluster, &variables).as_deref(), Some("CONNECT api.invalid:6443 HTTP/1.1"));
+    }
 }
 
 #[test]
