@@ -63,6 +63,7 @@ jobs:
       - name: Test the operator on Kubernetes
         if: runner.environment == 'github-hosted'
         continue-on-error: true
+        timeout-minutes: ${{ inputs.level && 90 || 15 }}
         run: |
           options=(--install e2e)
           if [ "$LEVEL" != full ]; then options+=("--$LEVEL"); fi
