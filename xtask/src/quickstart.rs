@@ -78,8 +78,14 @@ pub fn run(root: &Path, args: &Args) -> Result<()> {
         "--reset-then-reuse-values",
     ]);
     for (image, value) in CHART_IMAGES {
-        let names = load_image(root, image, &programs, &distribution)?;
-        checks::image_starts(&kubernetes, &format!("{}:{}", names.repository, names.chart_tag))?;
+        let load = || -> Result<images::Names> {
+            let names = load_image(root, image, &programs, &distribution)?;
+            checks::image_starts(&kubernetes, &format!("{}:{}", names.repository, names.chart_tag))?;
+            Ok(names)
+        };
+        // `k3d image import` sometimes reports success without having loaded the image.
+        let names =
+            if matches!(distribution, Distribution::K3d(_)) { load().or_else(|_| load()) } else { load() }?;
         install.arg("--set-string").arg(format!("{value}.repository={}", names.repository));
         install.arg("--set-string").arg(format!("{value}.tag={}", names.chart_tag));
     }

@@ -50,7 +50,7 @@ fn check_nodes(distribution: &Distribution, nodes: &[Value]) -> Result<()> {
     };
     ensure!(
         nodes.iter().map(brokers_that_fit).sum::<u64>() >= BROKERS,
-        "its nodes lack the memory for three brokers of 1 GiB: give it 4 GiB, as with `minikube start --memory 4g`"
+        "its nodes lack the memory for three brokers of 1 GiB: they need about 4 GiB, as with `minikube start --memory 4g`"
     );
     Ok(())
 }
@@ -89,12 +89,11 @@ pub fn image_starts(kubernetes: &Kubernetes, image: &str) -> Result<()> {
         let started = until("its pod ends", START_LIMIT, || {
             has_succeeded(&serde_json::from_str(&kubectl(&["get", "pod", POD, "-o", "json"])?)?)
         });
-        let printed =
-            if started.is_err() { kubectl(&["logs", POD]).unwrap_or_default() } else { String::new() };
+        if started.is_err() {
+            eprint!("{}", kubectl(&["logs", POD]).unwrap_or_default());
+        }
         delete()?;
-        started.with_context(|| {
-            format!("{image} does not start on the node {node}. {printed}").trim_end().to_owned()
-        })?;
+        started.with_context(|| format!("{image} does not start on the node {node}"))?;
     }
     Ok(())
 }
