@@ -21,8 +21,12 @@ pub fn is_unified() -> bool {
 fn delegate(dir: &Path) -> Result<()> {
     let controllers = fs::read_to_string(dir.join("cgroup.controllers"))?;
     let enabled: Vec<String> = controllers.split_whitespace().map(|name| format!("+{name}")).collect();
-    fs::write(dir.join("cgroup.subtree_control"), enabled.join(" "))
-        .with_context(|| format!("cannot enable the controllers below {}", dir.display()))
+    fs::write(dir.join("cgroup.subtree_control"), enabled.join(" ")).with_context(|| {
+        format!(
+            "cannot enable the controllers below {}, which needs root outside of a container",
+            dir.display()
+        )
+    })
 }
 
 /// A group with a subgroup for each broker. It is removed when dropped, if they have ended.
