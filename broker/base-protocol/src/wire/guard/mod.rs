@@ -35,7 +35,7 @@ const ELEMENTS_MAX: usize = 1_000_000;
 const RESULT_BYTES: usize = 1 << 10;
 /// The results of this many are not charged, so that usual requests count as small, and pass while large ones wait for memory.
 const FREE_RESULTS: usize = 1 << 10;
-/// Likewise for the settings of a resource.
+/// Each resource of this request is charged for the settings in its response, except the first few.
 const DESCRIBE_CONFIGS: i16 = 32;
 const RESOURCE_BYTES: usize = 16 << 10;
 const FREE_RESOURCES: usize = 64;
