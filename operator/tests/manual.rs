@@ -27,10 +27,17 @@ fn files(dir: &str, extension: &str) -> Vec<PathBuf> {
 fn documents() -> Vec<(PathBuf, Value)> {
     let read = |file: &PathBuf| std::fs::read_to_string(file).unwrap();
     let mut texts: Vec<_> = files("examples", "yaml").into_iter().map(|file| (read(&file), file)).collect();
-    for page in
-        [".", "docs/start", "docs/operate", "docs/kubernetes", "docs/reference", "charts/chronik-cluster"]
-            .into_iter()
-            .flat_map(|dir| files(dir, "md"))
+    for page in [
+        ".",
+        "docs/start",
+        "docs/concepts",
+        "docs/operate",
+        "docs/kubernetes",
+        "docs/reference",
+        "charts/chronik-cluster",
+    ]
+    .into_iter()
+    .flat_map(|dir| files(dir, "md"))
     {
         let text = read(&page);
         let blocks = text.split("```").skip(1).step_by(2).filter_map(|block| block.strip_prefix("yaml"));
