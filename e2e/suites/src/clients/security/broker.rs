@@ -121,7 +121,15 @@ impl Secured {
         Ok(value.with_context(|| format!("no metric {name}"))? as u64)
     }
 
-    /// How many connections clients have made, without the one of each command of `chronik`.
+    /// Whether a user can list the topics.
+    pub fn serves(&self, identity: &Identity) -> Result<bool> {
+        let is_served = self.chronik(identity).args(["topics", "list"]).may_fail().output()?.success;
+        // With the topics in hand, the command connects once more, to see whether their leader answers.
+        self.commands.fetch_add(u64::from(is_served), Ordering::Relaxed);
+        Ok(is_served)
+    }
+
+    /// How many connections clients have made, without those of the commands of `chronik`.
     pub fn accepted(&self) -> Result<u64> {
         Ok(self.metric("connections_accepted_total")?.saturating_sub(self.commands.load(Ordering::Relaxed)))
     }

@@ -129,7 +129,7 @@ fn renew_under_load(broker: &Secured, users: &[User<'_>]) -> Result<String> {
     let probe = replace_certificates(broker, &mut make_progress)?;
     replace(&broker.dir.join("keystore"), &expired)?;
     broker.logs(&["WARN", "CN=too-old", "expired"])?;
-    ensure!(connects(broker, &probe)?, "the broker has not kept its valid certificate");
+    ensure!(broker.serves(&probe)?, "the broker has not kept its valid certificate");
     // After this, every connection that is in use has a session that began with the new passwords.
     while replaced.elapsed() < SESSION {
         make_progress("with an expired certificate in the keystore")?;
@@ -195,14 +195,10 @@ fn replace_certificates(
         ("with a certificate of the next authority", "keystore", &next.issue("broker", 1)?, &new, true),
         ("without the first authority", "truststore", &next.certificate, &old, false),
     ] {
-        ensure!(connects(broker, probe)? != is_served, "the broker already acts as {when}");
+        ensure!(broker.serves(probe)? != is_served, "the broker already acts as {when}");
         replace(&broker.dir.join(file), text)?;
         make_progress(when)?;
-        until(when, WITHIN, || Ok(connects(broker, probe)? == is_served))?;
+        until(when, WITHIN, || Ok(broker.serves(probe)? == is_served))?;
     }
     Ok(new)
-}
-
-fn connects(broker: &Secured, identity: &Identity) -> Result<bool> {
-    Ok(broker.chronik(identity).args(["topics", "list"]).may_fail().output()?.success)
 }
