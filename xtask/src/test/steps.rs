@@ -33,7 +33,8 @@ pub static STEPS: [Step; 33] = [
     step("alerts", "the chart's alerts fire when they should", Nightly, Main, &[], alerts),
 
     step("crash", "kill, power loss and faults against the real broker", Push, Main, &["build", "broker"], crash),
-    step("endurance", "1,000 partitions with retention and compaction: nothing grows", Full, Main, &["broker"], endurance),
+    // Beside the property tests, the broker falls seconds behind its load, and the allocator keeps the memory of that backlog.
+    step("endurance", "1,000 partitions with retention and compaction: nothing grows", Full, Main, &["broker", "unit"], endurance),
     step("bench", "the benchmark runs, and every record is read back", Full, Main, &["broker"], bench),
     step("page", "the status page in a browser", Nightly, Main, &["build", "broker"], page),
     step("e2e", "operator, brokers and clients on a real Kubernetes", Push, Main, &["build", "broker", "versions"], e2e),
