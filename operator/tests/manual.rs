@@ -2,6 +2,7 @@
 //! unknown fields, and Go's strict parser also keys that override merged ones.
 
 use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
 
 use chronik_operator::crd;
 use k8s_openapi::api::{
@@ -111,12 +112,14 @@ fn missing(value: &Value, kept: &Value) -> Option<String> {
     }
 }
 
+/// Generating them takes a second without optimisation.
+static DEFINITIONS: LazyLock<Vec<Value>> = LazyLock::new(|| {
+    crd::definitions().unwrap().iter().map(|(_, text)| serde_yaml::from_str(text).unwrap()).collect()
+});
+
 fn problem(value: &Value) -> Option<String> {
-    let definitions = crd::definitions()
-        .unwrap()
-        .into_iter()
-        .map(|(_, text)| serde_yaml::from_str::<Value>(&text).unwrap());
-    let in_spec = |definition: Value| {
+    let definitions = DEFINITIONS.iter();
+    let in_spec = |definition: &Value| {
         let schema = &definition["spec"]["versions"][0]["schema"]["openAPIV3Schema"];
         mismatch(&value["spec"], &schema["properties"]["spec"], schema)
     };
