@@ -1,4 +1,4 @@
-//! The manual agrees with the program, and its links lead somewhere.
+//! The manual agrees with the program, its links and paths lead somewhere, and its tables are whole.
 
 use std::path::{Path, PathBuf};
 
@@ -57,6 +57,58 @@ fn links_lead_to_files_and_headings() {
         }
     }
     assert!(count > 100 && broken.is_empty(), "of {count} links, these are broken: {broken:#?}");
+}
+
+/// Whether a path in the repository exists. `logic-data/log` stands for the module `log` of that crate, and `operator/cluster` likewise.
+fn is_in_repository(path: &str) -> bool {
+    let (first, rest) = path.split_once('/').unwrap_or((path, ""));
+    let places = [
+        path.to_owned(),
+        format!("broker/{path}"),
+        format!("broker/{first}/src/{rest}"),
+        format!("{first}/src/{rest}"),
+    ];
+    places.iter().any(|place| root().join(place).exists() || root().join(format!("{place}.rs")).exists())
+}
+
+#[test]
+fn paths_in_the_text_exist() {
+    let top = "broker|operator|e2e|xtask|charts|crds|images|examples|docs";
+    let crates = "(?:base|logic|store|cluster|node|task|server)-[a-z]+";
+    let path = Regex::new(&format!(r"`((?:{top}|{crates})/[\w./-]+)`")).unwrap();
+
+    let (mut missing, mut count) = (Vec::new(), 0);
+    for page in pages(&root()) {
+        for found in path.captures_iter(&prose(&page)) {
+            if !is_in_repository(&found[1]) {
+                missing.push(format!("{}: {}", page.display(), &found[1]));
+            }
+            count += 1;
+        }
+    }
+    assert!(count > 100 && missing.is_empty(), "of {count} paths, these do not exist: {missing:#?}");
+}
+
+/// A row that is wrapped, or has a bare `|` in a cell, is shown without the rest of its text.
+#[test]
+fn each_row_of_a_table_has_the_cells_of_its_header() {
+    let separators = |row: &str| row.replace(r"\|", "").matches('|').count();
+
+    let mut broken = Vec::new();
+    for page in pages(&root()) {
+        let text = prose(&page);
+        let mut header = None;
+        for line in text.lines().map(str::trim) {
+            if line.is_empty() || line.starts_with("<!--") {
+                header = None;
+            } else if header.is_none() && line.starts_with('|') {
+                header = Some(line);
+            } else if header.is_some_and(|header| separators(header) != separators(line)) {
+                broken.push(format!("{}: {line}", page.display()));
+            }
+        }
+    }
+    assert_eq!(broken, [""; 0]);
 }
 
 #[test]
