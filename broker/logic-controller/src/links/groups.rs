@@ -2,13 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use chronik_logic_data::group_type::GroupType;
 use chronik_logic_data::link::status::some_of;
 use chronik_logic_data::link::{Source, SourceGroup};
-use chronik_logic_data::metadata::config::describe_group;
 use chronik_logic_data::metadata::link::Copied;
 use chronik_logic_data::metadata::{ConfigResource, MetadataImage, MetadataRecord};
 
+use super::group_notes::{Note, differing_defaults};
 use crate::topics::configs::copy_settings;
 
 /// About the most records of one decision, so that it does not hold up the controller.
@@ -26,13 +25,7 @@ pub fn follow_groups(
     source: &Source,
     notes: &mut Vec<String>,
 ) -> Vec<MetadataRecord> {
-    let mut copied: BTreeMap<&str, Values<'_>> = BTreeMap::new();
-    for item in image.links().copied_by(link) {
-        if let Copied::GroupSetting { group, name, value } = item {
-            copied.entry(group).or_default().insert(name, value);
-        }
-    }
-
+    let mut copied = copied_values(image, link);
     let mut records = Vec::new();
     let mut groups_by_note: BTreeMap<Note<'_>, BTreeSet<&str>> = BTreeMap::new();
     for (id, found) in &source.groups {
@@ -51,31 +44,43 @@ pub fn follow_groups(
     records
 }
 
-/// Why a setting stays different.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
-enum Note<'a> {
-    ChangedHere { name: &'a str },
-    Refused { name: &'a str, why: String },
-    Inherited { name: &'a str, there: &'a str, here: String },
+/// What the link has last copied, by group.
+fn copied_values<'a>(image: &'a MetadataImage, link: &'a str) -> BTreeMap<&'a str, Values<'a>> {
+    let mut copied: BTreeMap<&str, Values<'_>> = BTreeMap::new();
+    for item in image.links().copied_by(link) {
+        if let Copied::GroupSetting { group, name, value } = item {
+            copied.entry(group).or_default().insert(name, value);
+        }
+    }
+    copied
 }
 
-impl Note<'_> {
-    fn text(&self, groups: &str) -> String {
-        match self {
-            Note::ChangedHere { name } => {
-                format!("The setting {name} of {groups} was changed here, and is not replaced.")
-            }
-            Note::Refused { name, why } => {
-                format!("The setting {name} of {groups} is not copied: {}.", why.trim_end_matches('.'))
-            }
-            Note::Inherited { name, there, here } => format!(
-                "The setting {name} of {groups} is {there} by the source's default, but {here} by the default here. \
-                 To keep it, set it on the group."
-            ),
-        }
+/// What to do about one setting.
+enum Step<'a> {
+    Nothing,
+    /// Give it the source's value, or remove it.
+    Copy(Option<&'a str>),
+    /// It was changed here, and the source has removed it. Forget that the link has copied this value.
+    Forget(&'a str),
+    /// It was changed here, to another value than the source's.
+    KeepDifferent,
+}
+
+/// Compares a setting's value here with that on the source, and with what the link has last copied.
+fn step_for<'a>(here: Option<&str>, on_source: Option<&'a str>, copied: Option<&'a str>) -> Step<'a> {
+    let is_changed_here = here != copied;
+    if !is_changed_here {
+        return if here == on_source { Step::Nothing } else { Step::Copy(on_source) };
+    }
+
+    match (on_source, copied) {
+        (None, Some(copied)) => Step::Forget(copied),
+        _ if here == on_source => Step::Nothing,
+        _ => Step::KeepDifferent,
     }
 }
 
+/// One group while its settings are compared.
 struct Group<'a, 'r> {
     image: &'a MetadataImage,
     link: &'a str,
@@ -98,12 +103,15 @@ impl<'a> Group<'a, '_> {
 
     fn follow(&mut self) {
         let edits = self.edits();
-        self.note_inherited();
+        self.notes.extend(differing_defaults(self.image, self.id, self.found));
 
         // Some settings are valid only together, such as a heartbeat interval and a session timeout.
-        if edits.is_empty() || self.apply(&edits).is_ok() {
-            return;
+        if !edits.is_empty() && self.apply(&edits).is_err() {
+            self.apply_first_valid(edits);
         }
+    }
+
+    fn apply_first_valid(&mut self, edits: Edits<'a>) {
         for (name, value) in edits {
             match self.apply(&Edits::from([(name, value)])) {
                 // The next one is checked against the result, in the next decision.
@@ -118,19 +126,19 @@ impl<'a> Group<'a, '_> {
     fn edits(&mut self) -> Edits<'a> {
         let found = self.found;
         let own = found.settings.iter().filter(|setting| setting.is_own);
-        let wanted: Values<'a> = own.map(|setting| (setting.name.as_str(), setting.value.as_str())).collect();
+        let on_source: Values<'a> =
+            own.map(|setting| (setting.name.as_str(), setting.value.as_str())).collect();
         let current = self.image.config(&self.resource());
+        let names: BTreeSet<&str> = on_source.keys().chain(self.copied.keys()).copied().collect();
 
         let mut edits = Edits::new();
-        for name in wanted.keys().chain(self.copied.keys()).copied().collect::<BTreeSet<&str>>() {
+        for name in names {
             let here = current.and_then(|settings| settings.get(name)).map(String::as_str);
-            let (there, copied) = (wanted.get(name).copied(), self.copied.get(name).copied());
-            match (there, copied) {
-                _ if here == copied && here == there => {}
-                _ if here == copied => _ = edits.insert(name, there.map(str::to_owned)),
-                (None, Some(copied)) => self.records.push(self.item(name, copied).tombstone(self.link)),
-                _ if here == there => {}
-                _ => self.notes.push(Note::ChangedHere { name }),
+            match step_for(here, on_source.get(name).copied(), self.copied.get(name).copied()) {
+                Step::Nothing => {}
+                Step::Copy(value) => _ = edits.insert(name, value.map(str::to_owned)),
+                Step::Forget(copied) => self.records.push(self.item(name, copied).tombstone(self.link)),
+                Step::KeepDifferent => self.notes.push(Note::ChangedHere { name }),
             }
         }
         edits
@@ -150,27 +158,5 @@ impl<'a> Group<'a, '_> {
         let has_changes = !changes.is_empty();
         self.records.extend(changes);
         Ok(has_changes)
-    }
-
-    /// Notes the defaults that differ, as far as they apply to this type of group.
-    fn note_inherited(&mut self) {
-        let (found, current) = (self.found, self.image.config(&self.resource()));
-        let Some(prefix) = found.group_type.and_then(GroupType::settings_prefix) else { return };
-        let inherited = found.settings.iter().filter(|setting| {
-            !setting.is_own
-                && setting.name.starts_with(prefix)
-                && current.is_none_or(|own| !own.contains_key(&setting.name))
-        });
-
-        let defaults = describe_group(self.image, self.id);
-        for setting in inherited {
-            let here = defaults
-                .iter()
-                .find(|entry| entry.name == setting.name)
-                .and_then(|entry| entry.value.clone());
-            if let Some(here) = here.filter(|here| *here != setting.value) {
-                self.notes.push(Note::Inherited { name: &setting.name, there: &setting.value, here });
-            }
-        }
     }
 }

@@ -2,6 +2,7 @@
 //! settings, ACLs and quotas follow the source, and `promotion` makes linked topics writable.
 
 mod access;
+mod group_notes;
 mod groups;
 mod promotion;
 pub(crate) mod source;
