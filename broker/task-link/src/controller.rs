@@ -18,10 +18,10 @@ use chronik_logic_data::metadata::link::Link;
 use tokio::time::{Instant, timeout};
 
 use super::deleted_offsets::missing_share_offsets;
+use super::group_notes::{level_note, progress_notes, unread_settings, with_copied_settings};
 use super::preview::Purpose;
 use super::promotion::Promotion;
 use super::schemas::{self, VoidSchemas};
-use super::share_groups::{level_note, progress_notes, unread_settings, with_copied_settings};
 use super::source::{Groups, Position, SourceClient, SourceOffsets, Topology};
 use super::status::Progress;
 use super::{LinkService, METADATA_UNAVAILABLE};

@@ -15,6 +15,7 @@ mod deleted_offsets;
 mod epochs;
 mod fetch_limits;
 mod fetcher;
+mod group_notes;
 mod late_records;
 mod markers;
 mod memory;

@@ -12,8 +12,8 @@ use chronik_logic_data::link::{Filters, LinkSpec, Source, SourceTopic};
 use chronik_logic_data::security::acl::Policy;
 
 use super::LinkService;
+use super::group_notes::{level_note, unread_settings, with_copied_settings};
 use super::schemas::{self, VoidSchemas};
-use super::share_groups::{level_note, unread_settings, with_copied_settings};
 use super::source::{Groups, Offsets, Position, SourceClient, SourceOffsets, Topology};
 
 /// Why a source is read.
