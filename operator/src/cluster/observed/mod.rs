@@ -28,6 +28,7 @@ pub(crate) mod members;
 pub(crate) mod next_pod;
 pub(crate) mod nodes;
 pub(crate) mod peer_tls;
+mod quota_usage;
 mod quotas;
 pub(crate) mod racks;
 pub(crate) mod replacement;

@@ -3,14 +3,13 @@
 //! A dry run still counts the current pod, and its error names only the first quota that is exceeded. Quotas are the last
 //! check of the API server, so the other quotas are all that this error can hide.
 
-use std::collections::BTreeSet;
-
-use k8s_openapi::api::core::v1::{Container, Pod, ResourceQuota};
+use k8s_openapi::api::core::v1::{Pod, ResourceQuota};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use kube::api::ListParams;
 use kube::{Client, Error, ResourceExt};
 
 use super::fetch;
+use super::quota_usage::{applies_to, estimate, usage};
 use crate::cluster::names::Names;
 use crate::cluster::quantity::millis;
 
@@ -40,15 +39,24 @@ pub async fn why_no_room(
 
 fn why_exceeded(quota: &ResourceQuota, message: &str, current: &Pod, next: &Pod) -> Option<String> {
     let status = quota.status.as_ref().filter(|_| applies_to(quota, next))?;
-    status.hard.iter().flatten().find_map(|(resource, limit)| {
+    let current_makes_room = applies_to(quota, current);
+
+    for (resource, limit) in status.hard.iter().flatten() {
+        let Some(used) = status.used.as_ref().and_then(|used| used.get(resource)) else { continue };
+        let (Some(used_millis), Some(limit_millis)) = (millis(used), millis(limit)) else { continue };
+
+        // The server's own count is exact, but its error has only the resources that one quota lacks.
         let requested = requested_in(message, resource).unwrap_or_else(|| estimate(next, current, resource));
-        let freed = if applies_to(quota, current) { estimate(current, current, resource) } else { 0 };
-        let used = status.used.as_ref()?.get(resource)?;
-        (requested > 0 && millis(used)? - freed + requested > millis(limit)?).then(|| {
+        let freed = if current_makes_room { usage(current, resource) } else { 0 };
+        if requested > 0 && used_millis - freed + requested > limit_millis {
             let name = quota.name_any();
-            format!("{EXCEEDED}{name}, used: {resource}={}, limited: {resource}={}", used.0, limit.0)
-        })
-    })
+            return Some(format!(
+                "{EXCEEDED}{name}, used: {resource}={}, limited: {resource}={}",
+                used.0, limit.0
+            ));
+        }
+    }
+    None
 }
 
 /// The amount in thousandths that the API server has counted for the new pod, after all its changes to it:
@@ -57,67 +65,6 @@ fn requested_in(message: &str, resource: &str) -> Option<i128> {
     let (requested, _) = message.split_once(", requested: ")?.1.split_once(", used: ")?;
     let amount = requested.split(',').find_map(|pair| pair.strip_prefix(resource)?.strip_prefix('='))?;
     millis(&Quantity(amount.to_string()))
-}
-
-/// How much of a resource a quota counts for a pod, in thousandths. It is taken to get the containers and the default
-/// amounts that admission has given to `admitted`.
-fn estimate(pod: &Pod, admitted: &Pod, resource: &str) -> i128 {
-    if matches!(resource, "pods" | "count/pods") {
-        return 1000;
-    }
-    let names: BTreeSet<&String> = containers(pod).chain(containers(admitted)).map(|c| &c.name).collect();
-    let of_container = |name: &String| {
-        let mut versions = containers(pod).chain(containers(admitted)).filter(|c| c.name == *name);
-        versions.find_map(|container| amount(container, resource))
-    };
-    names.into_iter().filter_map(of_container).sum()
-}
-
-/// The containers that run all the time.
-fn containers(pod: &Pod) -> impl Iterator<Item = &Container> {
-    pod.spec.iter().flat_map(|spec| {
-        let sidecars = spec.init_containers.iter().flatten().filter(|one| one.restart_policy.is_some());
-        spec.containers.iter().chain(sidecars)
-    })
-}
-
-fn amount(container: &Container, resource: &str) -> Option<i128> {
-    let resources = container.resources.as_ref()?;
-    let limit = |name: &str| resources.limits.as_ref()?.get(name);
-    millis(match resource.strip_prefix("limits.") {
-        Some(name) => limit(name)?,
-        None => {
-            let name = resource.strip_prefix("requests.").unwrap_or(resource);
-            resources.requests.as_ref().and_then(|requests| requests.get(name)).or_else(|| limit(name))?
-        }
-    })
-}
-
-/// Whether a pod is within all scopes of a quota.
-fn applies_to(quota: &ResourceQuota, pod: &Pod) -> bool {
-    let Some(spec) = &quota.spec else { return true };
-    let class = pod.spec.as_ref().and_then(|spec| spec.priority_class_name.as_ref());
-    let is_best_effort = ["cpu", "memory"].iter().all(|resource| estimate(pod, pod, resource) == 0);
-    let is_in = |scope: &str| match scope {
-        "BestEffort" => is_best_effort,
-        "NotBestEffort" => !is_best_effort,
-        "PriorityClass" => class.is_some(),
-        // Brokers have no deadline, and the other scopes are for claims or for affinities across namespaces.
-        _ => scope == "NotTerminating",
-    };
-
-    let mut selectors =
-        spec.scope_selector.iter().flat_map(|selector| selector.match_expressions.iter().flatten());
-    spec.scopes.iter().flatten().all(|scope| is_in(scope))
-        && selectors.all(|selector| {
-            let is_listed = selector.values.iter().flatten().any(|value| Some(value) == class);
-            match selector.operator.as_str() {
-                "In" => is_listed,
-                "NotIn" => !is_listed,
-                "DoesNotExist" => !is_in(&selector.scope_name),
-                _ => is_in(&selector.scope_name),
-            }
-        })
 }
 
 #[cfg(test)]
