@@ -46,6 +46,7 @@ const POLICIES: [Variant; 5] = [
 
 /// One variant under one load.
 struct Runs {
+    /// The variant's position in its table.
     variant: usize,
     row: Row,
     samples: Vec<Sample>,
@@ -91,22 +92,11 @@ fn compare(
 ) -> Result<Table> {
     let mut brokers: Vec<Vec<Server>> =
         variants.iter().map(|variant| start(place, variant)).collect::<Result<_>>()?;
-    let mut all = Vec::new();
-    for &load in loads {
-        let runs =
-            |(at, variant)| Runs { variant: at, row: row(variant, load), samples: vec![], pressures: vec![] };
-        all.extend(variants.iter().enumerate().map(runs));
-    }
+    let mut all = all_runs(variants, loads);
 
     for round in place.rounds(Rounds::after_warm_up(6)).iter() {
         for runs in round.order(&mut all) {
-            write_back(setup.dir)?;
-            swap(&mut setup.chronik, &mut brokers[runs.variant]);
-            let measured = pressure::watch(|| setup.measure(&runs.row, size(place)));
-            swap(&mut setup.chronik, &mut brokers[runs.variant]);
-
-            let (sample, pressure) = measured?;
-            ensure!(sample.errors == 0, "{}: {} requests have failed", runs.row.title, sample.errors);
+            let (sample, pressure) = run_once(place, setup, &mut brokers[runs.variant], &runs.row)?;
             eprintln!("{round}  {:<24} {:>9.0}/s", runs.row.title, sample.records_per_second);
             if round.is_counted() {
                 runs.samples.push(sample);
@@ -117,10 +107,41 @@ fn compare(
     Ok(table(all))
 }
 
+/// Each variant under each load, in the order of the table's lines.
+fn all_runs(variants: &[Variant], loads: &[Load]) -> Vec<Runs> {
+    let mut all = Vec::new();
+    for &load in loads {
+        for (position, variant) in variants.iter().enumerate() {
+            all.push(Runs { variant: position, row: row(variant, load), samples: vec![], pressures: vec![] });
+        }
+    }
+    all
+}
+
+fn run_once(
+    place: &Workplace<'_>,
+    setup: &mut Setup<'_>,
+    broker: &mut Vec<Server>,
+    row: &Row,
+) -> Result<(Sample, Pressure)> {
+    write_back(setup.dir)?;
+
+    // The setup has room for one Chronik, so it borrows the variant's for this run.
+    swap(&mut setup.chronik, broker);
+    let measured = pressure::watch(|| setup.measure(row, size(place)));
+    swap(&mut setup.chronik, broker);
+
+    let (sample, pressure) = measured?;
+    ensure!(sample.errors == 0, "{}: {} requests have failed", row.title, sample.errors);
+    Ok((sample, pressure))
+}
+
 fn table(all: Vec<Runs>) -> Table {
-    // A large batch counts as one.
-    let [rate, p50, p99, (_, _, processor_us), _] = READINGS;
-    let readings: [Reading<Sample>; 4] = [rate, p50, p99, ("CPU us per request", Lower, processor_us)];
+    // The load counts a large batch as one record, so the CPU time of a record is that of a request.
+    let [rate, p50, p99, cpu_per_record, _peer_bytes] = READINGS;
+    let (_title, _better, cpu_us) = cpu_per_record;
+    let readings: [Reading<Sample>; 4] = [rate, p50, p99, ("CPU us per request", Lower, cpu_us)];
+
     let line = |runs: Runs| {
         Line::new(load_name(runs.row.load), runs.row.title, &readings, &runs.samples).under(runs.pressures)
     };
