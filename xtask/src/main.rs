@@ -90,7 +90,7 @@ enum Task {
     Shapes(shapes::Args),
     /// Build the container images as OCI tar files, without a container engine.
     Images(images::Args),
-    /// Test the image chronik-dev under runc, as Testcontainers and Compose start it.
+    /// Test the image chronik-dev in a private Docker, with Testcontainers and Compose.
     DevImage(dev_image::Args),
     /// Build a release: charts, images, the broker, the kubectl plugin, an SBOM and checksums.
     Release(release::Args),
