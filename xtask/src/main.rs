@@ -56,7 +56,7 @@ enum Task {
     Differential(differential::Args),
     /// Copy topics with MirrorMaker 2 from Kafka to Chronik and back, with all their settings.
     Mirror(mirror::Args),
-    /// Copy topics from Kafka with a link and move an application, or measure a link beside MirrorMaker 2.
+    /// Copy topics from Kafka with a link and move an application.
     Link(link::Args),
     /// Run crash, power loss and fault tests with the real broker.
     Crash(crash::Args),
@@ -80,7 +80,7 @@ enum Task {
     Throughput(throughput::Args),
     /// Test the tier with a real S3 server and real clients, or measure it.
     Tier(clients::tier::Args),
-    /// Test share groups with real clients over failovers, or measure them beside Kafka.
+    /// Test share groups with real clients over failovers.
     Share(clients::share::Args),
     /// Run the end-to-end tests in a real Kubernetes cluster.
     E2e(e2e::Args),

@@ -7,10 +7,7 @@ import java.util.Arrays;
 import java.util.List;
 import java.util.Locale;
 import java.util.Map;
-import java.util.Set;
 import java.util.concurrent.ConcurrentHashMap;
-import java.util.concurrent.locks.LockSupport;
-import java.util.stream.Collectors;
 import java.util.stream.IntStream;
 import org.apache.kafka.clients.admin.Admin;
 import org.apache.kafka.clients.admin.AlterConfigOp;
@@ -23,8 +20,6 @@ import org.apache.kafka.common.TopicPartition;
 import org.apache.kafka.common.Uuid;
 import org.apache.kafka.common.config.ConfigResource;
 import org.apache.kafka.common.message.*;
-import org.apache.kafka.common.message.StreamsGroupHeartbeatRequestData.Subtopology;
-import org.apache.kafka.common.message.StreamsGroupHeartbeatRequestData.TaskIds;
 import org.apache.kafka.common.protocol.ApiKeys;
 import org.apache.kafka.common.protocol.ApiMessage;
 import org.apache.kafka.common.protocol.Errors;
@@ -38,8 +33,6 @@ import org.apache.kafka.common.requests.RequestUtils;
  *
  * <p>Arguments: the broker, `prepare` or a protocol, and the seconds of a round. Prints `measuring` after a round that warms both
  * sides, and at last the median of the seconds until the group was stable.
- *
- * <p>With `streams`, they are those of `--streams-group`, and the last line has the medians of that table.
  */
 public class LargeGroup {
     static final int MEMBERS = 500, ROUNDS = 3, HEARTBEAT_MS = 1000, TIMEOUT_MS = 120_000;
@@ -61,10 +54,6 @@ public class LargeGroup {
         bootstrap = args[0];
         if (args[1].equals("prepare")) {
             prepare();
-            return;
-        }
-        if (args[1].equals("streams")) {
-            Application.measure();
             return;
         }
 
@@ -123,139 +112,6 @@ public class LargeGroup {
         byte[] bytes = new byte[buffer.remaining()];
         buffer.get(bytes);
         return bytes;
-    }
-
-    /** A streams group. Its members send their heartbeats when the broker asks them to. */
-    static class Application {
-        static final int THREADS = 200, PER_PROCESS = 4, SUBTOPOLOGIES = 10, STATEFUL = 2, PARTITIONS = 200;
-
-        record Tasks(int epoch, Set<String> active, int standbys) {}
-
-        final Map<Integer, Tasks> tasks = new ConcurrentHashMap<>();
-        final String group;
-        /** The members from this number on leave. */
-        volatile int staying = THREADS;
-
-        Application(String group) {
-            this.group = group;
-        }
-
-        static void measure() throws Exception {
-            try (var admin = Admin.create(Map.of("bootstrap.servers", bootstrap))) {
-                admin.createTopics(IntStream.range(0, SUBTOPOLOGIES).mapToObj(id -> new NewTopic("in-" + id, PARTITIONS, (short) 1)).toList())
-                    .all().get();
-                admin.listConsumerGroupOffsets("any").partitionsToOffsetAndMetadata().get();
-
-                // This round also has the changelogs created.
-                new Application("warm").round(admin);
-                System.out.println("measuring");
-                double[][] rounds = new double[ROUNDS][];
-                for (int round = 0; round < ROUNDS; round++) {
-                    rounds[round] = new Application("round-" + round).round(admin);
-                }
-                System.out.println(IntStream.range(0, rounds[0].length)
-                    .mapToObj(figure -> "" + Arrays.stream(rounds).mapToDouble(round -> round[figure]).sorted().toArray()[ROUNDS / 2])
-                    .collect(Collectors.joining(" ", "medians ", "")));
-            }
-        }
-
-        /** The seconds until it is stable, the same after a member has left, and the active tasks that have moved then. */
-        double[] round(Admin admin) throws Exception {
-            var standby = new AlterConfigOp(new ConfigEntry("streams.num.standby.replicas", "1"), AlterConfigOp.OpType.SET);
-            admin.incrementalAlterConfigs(Map.of(new ConfigResource(ConfigResource.Type.GROUP, group), List.of(standby))).all().get();
-
-            long began = System.nanoTime();
-            List<Thread> threads = new ArrayList<>();
-            for (int number = 0; number < THREADS; number++) {
-                var member = new Member(group, number);
-                threads.add(new Thread(() -> run(member)));
-                threads.get(number).start();
-            }
-            double first = secondsUntilStable(began);
-            Map<Integer, Tasks> before = Map.copyOf(tasks);
-
-            began = System.nanoTime();
-            dismiss(threads, THREADS - 1);
-            double second = secondsUntilStable(began);
-            long moved = tasks.entrySet().stream()
-                .mapToLong(now -> now.getValue().active().stream().filter(task -> !before.get(now.getKey()).active().contains(task)).count()).sum();
-
-            dismiss(threads, 0);
-            return new double[] {first, second, moved};
-        }
-
-        void dismiss(List<Thread> threads, int first) throws InterruptedException {
-            staying = first;
-            threads.subList(first, THREADS).forEach(Thread::interrupt);
-            for (var thread : threads.subList(first, THREADS)) {
-                thread.join();
-            }
-        }
-
-        double secondsUntilStable(long began) throws InterruptedException {
-            while (!isStable(List.copyOf(tasks.values()))) {
-                Thread.sleep(20);
-            }
-            return (System.nanoTime() - began) / 1e9;
-        }
-
-        boolean isStable(List<Tasks> all) {
-            return all.size() == staying && all.stream().map(Tasks::epoch).distinct().count() == 1
-                && all.stream().mapToInt(own -> own.active().size()).sum() == SUBTOPOLOGIES * PARTITIONS
-                && all.stream().mapToInt(Tasks::standbys).sum() == STATEFUL * PARTITIONS;
-        }
-
-        void run(Member member) {
-            member.id = Uuid.randomUuid().toString();
-            var request = join(member);
-            var own = new Tasks(0, Set.of(), 0);
-            while (member.number < staying) {
-                StreamsGroupHeartbeatResponseData response = member.send(request, 1);
-                if (Member.isBusy(response.errorCode())) {
-                    Member.pause();
-                    continue;
-                }
-
-                request = heartbeat(member, response.memberEpoch()).setEndpointInformationEpoch(response.endpointInformationEpoch());
-                if (response.activeTasks() != null) {
-                    request.setActiveTasks(owned(response.activeTasks())).setStandbyTasks(owned(response.standbyTasks())).setWarmupTasks(List.of());
-                    own = new Tasks(0, names(request.activeTasks()), names(request.standbyTasks()).size());
-                }
-                tasks.put(member.number, new Tasks(response.memberEpoch(), own.active(), own.standbys()));
-                // New tasks are acknowledged at once.
-                if (response.activeTasks() == null) {
-                    LockSupport.parkNanos(response.heartbeatIntervalMs() * 1_000_000L);
-                }
-            }
-            tasks.remove(member.number);
-            member.leave(heartbeat(member, -1), 1);
-        }
-
-        StreamsGroupHeartbeatRequestData heartbeat(Member member, int epoch) {
-            return new StreamsGroupHeartbeatRequestData().setGroupId(group).setMemberId(member.id).setMemberEpoch(epoch);
-        }
-
-        StreamsGroupHeartbeatRequestData join(Member member) {
-            var subtopologies = IntStream.range(0, SUBTOPOLOGIES).mapToObj(id -> {
-                var changelog = new StreamsGroupHeartbeatRequestData.TopicInfo().setName("changelog-" + id);
-                return new Subtopology().setSubtopologyId("" + id).setSourceTopics(List.of("in-" + id))
-                    .setStateChangelogTopics(id < STATEFUL ? List.of(changelog) : List.of());
-            });
-            String process = "process-" + member.number / PER_PROCESS;
-            return heartbeat(member, 0).setRebalanceTimeoutMs(TIMEOUT_MS).setProcessId(process)
-                .setUserEndpoint(new StreamsGroupHeartbeatRequestData.Endpoint().setHost(process + ".invalid").setPort(1))
-                .setTopology(new StreamsGroupHeartbeatRequestData.Topology().setSubtopologies(subtopologies.toList()))
-                .setActiveTasks(List.of()).setStandbyTasks(List.of()).setWarmupTasks(List.of());
-        }
-
-        static List<TaskIds> owned(List<StreamsGroupHeartbeatResponseData.TaskIds> assigned) {
-            return assigned.stream().map(ids -> new TaskIds().setSubtopologyId(ids.subtopologyId()).setPartitions(ids.partitions())).toList();
-        }
-
-        static Set<String> names(List<TaskIds> lists) {
-            return lists.stream().flatMap(ids -> ids.partitions().stream().map(partition -> ids.subtopologyId() + "_" + partition))
-                .collect(Collectors.toSet());
-        }
     }
 
     static class Member {

@@ -13,19 +13,18 @@ pub mod endurance;
 mod fast_disk;
 pub mod figures;
 mod files;
-mod grid;
-pub(crate) mod host;
+mod host;
 mod latency;
 mod life;
 mod load;
 pub mod partitions;
-pub(crate) mod perf_tools;
+mod perf_tools;
 mod pressure;
 mod results;
 mod rounds;
 mod rows;
 mod security;
-pub(crate) mod table;
+mod table;
 pub mod throughput;
 pub(crate) mod tier;
 mod turns;
@@ -42,7 +41,7 @@ use chronik_rig::workspace::{build_dist, target_dir};
 
 use crate::place::Place;
 use host::{Disk, machine};
-use load::{Setup, Size};
+use load::Size;
 use results::Results;
 use rows::{Load, ROWS, Row, Target};
 use turns::Turns;
@@ -80,13 +79,13 @@ impl<'a> Testbed<'a> {
 /// Options of `cargo xtask bench`.
 #[derive(clap::Args)]
 pub struct Args {
-    /// Rounds; the table shows medians [default: 5, with --cluster, --security, --fast-disk or --grid 3].
+    /// Rounds; the table shows medians [default: 5, with --cluster, --security or --fast-disk 3].
     #[arg(long)]
     rounds: Option<usize>,
     /// One short round, to check that everything works. The results are not meaningful.
     #[arg(long)]
     quick: bool,
-    /// Measured duration of each run, in seconds [default: 8, with --latency 30, with --grid 3].
+    /// Measured duration of each run, in seconds [default: 8, with --latency 30].
     #[arg(long)]
     duration: Option<f64>,
     /// Warm-up before each run, in seconds.
@@ -106,29 +105,23 @@ pub struct Args {
     /// Measure percentiles of the latency under even loads, and a saturated broker; about 12 minutes.
     #[arg(long, conflicts_with_all = ["cluster", "security", "rows", "rounds"])]
     latency: bool,
-    /// Compare the adaptive policy with fixed ones, for four loads and three disks; about 12 minutes, as root.
-    #[arg(long, conflicts_with_all = ["cluster", "security", "latency", "rows", "previous"])]
-    grid: bool,
     /// Count the instructions, system calls, allocations and wake-ups of a request; needs valgrind.
-    #[arg(long, conflicts_with_all = ["cluster", "security", "latency", "grid", "rows", "previous"])]
+    #[arg(long, conflicts_with_all = ["cluster", "security", "latency", "rows", "previous"])]
     counts: bool,
     /// Measure brokers whose disks are the limit, on models of such disks; about an hour, as root.
-    #[arg(long, group = "modelled", conflicts_with_all = ["cluster", "security", "latency", "grid", "counts", "rows"])]
+    #[arg(long, group = "modelled", conflicts_with_all = ["cluster", "security", "latency", "counts", "rows"])]
     disk: bool,
     /// Measure quiet topics while other work saturates a modelled disk; about 20 minutes, as root.
-    #[arg(long, group = "modelled", conflicts_with_all = ["cluster", "security", "latency", "grid", "counts", "rows"])]
+    #[arg(long, group = "modelled", conflicts_with_all = ["cluster", "security", "latency", "counts", "rows"])]
     neighbours: bool,
     /// Measure a fast consumer and a fast producer beside slow ones; about two minutes.
-    #[arg(long, conflicts_with_all = ["cluster", "security", "latency", "grid", "counts", "modelled", "rows"])]
+    #[arg(long, conflicts_with_all = ["cluster", "security", "latency", "counts", "modelled", "rows"])]
     slow_clients: bool,
     /// Measure a group of 500 members with 1,000 topics, and a producer beside it; about four minutes.
-    #[arg(long, conflicts_with_all = ["cluster", "security", "latency", "grid", "counts", "modelled", "rows", "slow_clients"])]
+    #[arg(long, conflicts_with_all = ["cluster", "security", "latency", "counts", "modelled", "rows", "slow_clients"])]
     large_group: bool,
-    /// Measure a streams group of 200 members with 2,000 tasks; about three minutes.
-    #[arg(long, conflicts_with_all = ["cluster", "security", "latency", "grid", "counts", "modelled", "rows", "slow_clients", "large_group"])]
-    streams_group: bool,
     /// Measure bulk loads and backlogs on the machine's own disk, with memory limits; about 30 minutes, as root.
-    #[arg(long, conflicts_with_all = ["cluster", "security", "latency", "grid", "counts", "modelled", "rows", "slow_clients", "large_group", "streams_group"])]
+    #[arg(long, conflicts_with_all = ["cluster", "security", "latency", "counts", "modelled", "rows", "slow_clients", "large_group"])]
     fast_disk: bool,
     /// With --fast-disk: only these loads.
     #[arg(long, requires = "fast_disk", value_delimiter = ',')]
@@ -177,20 +170,12 @@ pub fn run(root: &Path, args: &Args) -> Result<()> {
         count(&program, &dir, &args.place.set)?;
         return Ok(fs::remove_dir_all(&dir)?);
     }
-    if args.grid {
-        println!("{}", machine(&disk));
-        let size = Size { warmup: 1.0, duration: args.duration.unwrap_or(3.0), mib: 0 };
-        let rounds = args.rounds.unwrap_or(if args.quick { 1 } else { 3 });
-        grid::run(&mut Setup::new(&program, None, &dir, &disk), &args.place.set, rounds, size, &out)?;
-        return Ok(fs::remove_dir_all(&dir)?);
-    }
     let chosen = chosen(args);
     // Kafka's jars contain its test tools, too.
     let needs_tools = chosen.iter().any(|row| matches!(row.load, Load::Batches | Load::Read)) && !args.disk
         || args.cases.contains(&disk::Case::Java)
         || args.disk && args.cases.is_empty();
-    let has_java_clients =
-        args.fast_disk || args.neighbours || args.slow_clients || args.large_group || args.streams_group;
+    let has_java_clients = args.fast_disk || args.neighbours || args.slow_clients || args.large_group;
     let jars = match args.no_kafka && !needs_tools && !has_java_clients {
         true => None,
         false => Some(kafka::fetch_jars(root)?),
@@ -219,8 +204,6 @@ pub fn run(root: &Path, args: &Args) -> Result<()> {
             disk::neighbours::run(&bed, root, &selection, &args.beside)?;
         } else if args.large_group {
             disk::large_group::run(&bed, root, &selection)?;
-        } else if args.streams_group {
-            disk::streams_group::run(&bed, root, &selection)?;
         } else {
             disk::slow_clients::run(&bed, root, &selection)?;
         }

@@ -6,7 +6,6 @@ pub mod large_group;
 pub mod neighbours;
 mod run;
 pub mod slow_clients;
-pub mod streams_group;
 
 use std::time::Duration;
 

@@ -35,13 +35,9 @@ impl Places {
     }
 
     pub fn java(&self, class: &str) -> Run {
-        self.java_with(&chronik_rig::kafka::SMALL_JVM, class)
-    }
-
-    pub fn java_with(&self, options: &[&str], class: &str) -> Run {
         let java = self.installed("java");
         let path = format!("{}:{}", java.join("classes").display(), java.join("libs/*").display());
-        Run::new("java").args(options).args([
+        Run::new("java").args(chronik_rig::kafka::SMALL_JVM).args([
             "-Dorg.slf4j.simpleLogger.defaultLogLevel=error",
             "-cp",
             &path,

@@ -1,7 +1,6 @@
 //! `cargo xtask share`: the share consumers of Java, franz-go and librdkafka work through a queue together, while they and the
 //! brokers are killed.
 
-mod bench;
 mod history;
 
 use std::fs;
@@ -10,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use chronik_rig::process::{Running, until};
-use chronik_rig::workspace::{build, build_dist, target_dir};
+use chronik_rig::workspace::{build, target_dir};
 
 use self::history::History;
 use super::PARTITIONS;
@@ -44,22 +43,14 @@ const SETTINGS: [&str; 9] = [
 pub struct Args {
     #[command(flatten)]
     place: Place,
-    /// Instead of the test, measure share consumers beside Kafka
-    #[arg(long)]
-    bench: bool,
 }
 
 pub fn run(root: &Path, args: &Args) -> Result<()> {
     let target = target_dir(root);
-    let program =
-        args.place.program(|| if args.bench { build_dist(root) } else { build(root, "chronik") })?;
+    let program = args.place.program(|| build(root, "chronik"))?;
     let (dir, places) = (args.place.run_dir(&target.join("share"))?, Places::new(root, &target));
     super::install(&places, &Vec::from_iter(CLIENTS.iter().filter(|client| WORKERS.contains(&client.name))))?;
-    let result = match args.bench {
-        true => bench::run(root, &places, &program, &dir, &args.place.set),
-        false => test(&places, &program, &dir, &args.place.set),
-    };
-    result.with_context(|| format!("kept: {}", dir.display()))?;
+    test(&places, &program, &dir, &args.place.set).with_context(|| format!("kept: {}", dir.display()))?;
     Ok(fs::remove_dir_all(dir)?)
 }
 

@@ -1,7 +1,6 @@
 //! `cargo xtask link`: links copy topics from three nodes of Apache Kafka to three brokers of Chronik, first while
 //! brokers of both are killed, and then for an application that moves. The clients are in `e2e/suites/kafka/link`.
 
-mod bench;
 mod clients;
 mod cluster;
 mod commands;
@@ -15,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use chronik_rig::kafka;
-use chronik_rig::workspace::{build, build_dist, target_dir};
+use chronik_rig::workspace::{build, target_dir};
 
 use self::clients::Clients;
 use self::cluster::Cluster;
@@ -29,28 +28,20 @@ const POLL: Duration = Duration::from_millis(250);
 /// Options of `cargo xtask link`.
 #[derive(clap::Args)]
 pub struct Args {
-    /// Instead of the test, measure how fast a link and MirrorMaker 2 copy a backlog
-    #[arg(long)]
-    bench: bool,
-    /// Size of that backlog, in MiB
-    #[arg(long, default_value_t = 2048, requires = "bench", value_parser = clap::value_parser!(u64).range(1..))]
-    mib: u64,
     #[command(flatten)]
     place: Place,
 }
 
-/// Runs the test or the benchmark. After a failure, the data and the logs are kept.
+/// Runs the test. After a failure, the data and the logs are kept.
 ///
 /// # Errors
 /// When something cannot be built, fetched or started, when a copy differs from its source, and when the application
 /// loses or repeats a result.
 pub fn run(root: &Path, args: &Args) -> Result<()> {
-    let program =
-        args.place.program(|| if args.bench { build_dist(root) } else { build(root, "chronik") })?;
+    let program = args.place.program(|| build(root, "chronik"))?;
     let jars = kafka::fetch_jars(root)?;
     let dir = args.place.run_dir(&target_dir(root).join("link"))?;
-    let run = if args.bench { bench::run } else { test };
-    run(root, args, &program, &jars, &dir).with_context(|| format!("kept: {}", dir.display()))?;
+    test(root, args, &program, &jars, &dir).with_context(|| format!("kept: {}", dir.display()))?;
     Ok(fs::remove_dir_all(dir)?)
 }
 

@@ -47,7 +47,6 @@ public final class Main {
                 case "group" -> Groups.run(args);
                 case "member" -> Members.run(args);
                 case "work" -> Worker.run(args);
-                case "share-bench" -> new ShareBench().run(args);
                 case "consumer-group" -> ConsumerProtocol.run(args);
                 case "transact" -> Transactions.run(args);
                 case "transform" -> Transform.run(args);
