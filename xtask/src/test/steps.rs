@@ -33,8 +33,6 @@ pub static STEPS: [Step; 33] = [
     step("alerts", "the chart's alerts fire when they should", Nightly, Main, &[], alerts),
 
     step("crash", "kill, power loss and faults against the real broker", Push, Main, &["build", "broker"], crash),
-    // Beside the property tests, the broker falls seconds behind its load, and the allocator keeps the memory of that backlog.
-    step("endurance", "1,000 partitions with retention and compaction: nothing grows", Full, Main, &["broker", "unit"], endurance),
     step("bench", "the benchmark runs, and every record is read back", Full, Main, &["broker"], bench),
     step("page", "the status page in a browser", Nightly, Main, &["build", "broker"], page),
     step("e2e", "operator, brokers and clients on a real Kubernetes", Push, Main, &["build", "broker", "versions"], e2e),
@@ -44,6 +42,8 @@ pub static STEPS: [Step; 33] = [
 
     step("unit", "cargo test", Push, Side, &["build"], unit),
     step("long", "the long tests of the real program, which cargo test leaves out", Push, Side, &["build"], long),
+    // Beside the property tests, the broker falls seconds behind its load, and the allocator keeps the memory of that backlog.
+    step("endurance", "1,000 partitions with retention and compaction: nothing grows", Full, Main, &["broker", "unit"], endurance),
 
     // Clippy holds the lock of `target/debug` at the lowest priority, so it follows all steps that run cargo there.
     step("lints", "clippy and actionlint find nothing; generated files are up to date", Push, Background, &["build", "harness", "unit", "long"], lints),
