@@ -177,6 +177,9 @@ async fn a_lost_majority_is_named_by_command_and_page() -> Result<()> {
         let kinds = compare_figures(&cluster, survivor)?;
         let has = |kind: &str| kinds.iter().any(|found| found == kind);
         ensure!(["down", "silent", "no-controller", "unknown"].into_iter().all(has), "{kinds:?}");
+
+        let page = get(&cluster, survivor, "/v1/status")?;
+        ensure!(about_brokers(&page["problems"]).len() == 2, "{}", page["problems"]);
         Ok(())
     };
     eventually(check).await
