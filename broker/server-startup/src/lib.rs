@@ -125,6 +125,14 @@ impl Signals {
         self.receive().await;
     }
 
+    /// Runs `work` until it ends, or a signal arrives. Being stopped is no error.
+    pub async fn run_until_signal<E>(&mut self, work: impl Future<Output = Result<(), E>>) -> Result<(), E> {
+        tokio::select! {
+            result = work => result,
+            () = self.any() => Ok(()),
+        }
+    }
+
     /// Waits for SIGINT only.
     pub async fn interrupt(&mut self) {
         self.interrupt.recv().await;

@@ -67,21 +67,12 @@ impl GroupConsumer {
     /// Reads until the member's partitions have reached their end, a limit is reached, or a signal arrives. Then it commits,
     /// unless the output has failed, and leaves the group.
     pub async fn run(mut self, poller: &Poller<'_>, signals: &mut Signals) -> Result<()> {
-        let read = tokio::select! {
-            result = self.read_generations(poller) => result,
-            () = signals.any() => Ok(()),
-        };
+        let read = signals.run_until_signal(self.read_generations(poller)).await;
 
         // Each further signal cuts one of these waits short.
-        let stopped = tokio::select! {
-            stopped = poller.output.close() => stopped,
-            () = signals.any() => Ok(()),
-        };
+        let stopped = signals.run_until_signal(poller.output.close()).await;
         let written = if poller.output.has_failed() { Positions::new() } else { poller.output.written() };
-        let closed = tokio::select! {
-            closed = self.close(written) => closed,
-            () = signals.any() => Ok(()),
-        };
+        let closed = signals.run_until_signal(self.close(written)).await;
         read.and(stopped.map_err(Into::into)).and(closed)
     }
 

@@ -34,24 +34,21 @@ impl ShareConsumer<'_> {
     /// Reads until a limit is reached or a signal arrives, and then leaves the group.
     pub async fn run(mut self, args: &ConsumeArgs) -> Result<()> {
         let mut signals = Signals::new()?;
-        let result = tokio::select! {
-            result = self.read(args) => result,
-            () = signals.any() => Ok(()),
-        };
+        let read = signals.run_until_signal(self.read(args)).await;
 
         // Each further signal cuts one of these waits short.
-        let closed = tokio::select! {
-            closed = self.output.close() => closed,
-            () = signals.any() => Ok(()),
-        };
-        // Without leaving, the member's partitions would get no other member until its session expires.
-        tokio::select! {
-            left = timeout(SHORT_RETRY_LIMIT, self.member.leave(&mut self.client)) => if !matches!(left, Ok(Ok(()))) {
-                note_without_blocking("The group keeps this member until its session expires.");
-            },
-            () = signals.any() => {}
+        let closed = signals.run_until_signal(self.output.close()).await;
+        let left = signals.run_until_signal(self.leave()).await;
+        read.and(closed.map_err(Into::into)).and(left)
+    }
+
+    /// Without leaving, the member's partitions would get no other member until its session expires.
+    async fn leave(mut self) -> Result<()> {
+        let left = timeout(SHORT_RETRY_LIMIT, self.member.leave(&mut self.client)).await;
+        if !matches!(left, Ok(Ok(()))) {
+            note_without_blocking("The group keeps this member until its session expires.");
         }
-        result.and(closed.map_err(Into::into))
+        Ok(())
     }
 
     async fn read(&mut self, args: &ConsumeArgs) -> Result<()> {
