@@ -574,7 +574,7 @@ static OWN: &[Key] = &[
                 }
             },
         },
-        "Whether large writes to segments bypass the page cache, which saves processor time. With auto, they do while the \
+        "Whether large writes to segments bypass the page cache, which saves CPU time. With auto, they do while the \
          broker stores more than 200 MB/s, except for partitions whose segments are being read.",
     ),
     key(
@@ -613,7 +613,7 @@ static OWN: &[Key] = &[
         "true",
         Field::OneOf { names: &["true", "false"], set: |c, v| c.trusts_batch_headers = v == "false" },
         "Whether the broker decompresses each compressed batch to check its records, as Kafka does. false saves \
-         processor time, but is safe only if all producers send valid batches. The broker then decompresses a batch \
+         CPU time, but is safe only if all producers send valid batches. The broker then decompresses a batch \
          only if the topic's settings require it, or if the batch's header lacks a plausible timestamp.",
     ),
     key(

@@ -25,7 +25,7 @@ impl EncodeMetric for ProcessorTime {
 /// Metrics that any process has.
 pub(super) fn registry() -> Registry {
     let mut registry = Registry::default();
-    let help = "User and system processor time spent by the broker in seconds";
+    let help = "User and system CPU time spent by the broker in seconds";
     registry.register("process_cpu_seconds", help, ProcessorTime);
     registry
 }

@@ -73,7 +73,7 @@ impl SaturationMetrics {
         );
         registry.register(
             "wal_thread_busy_seconds",
-            "Processor time of the one thread that writes the data WAL",
+            "CPU time of the one thread that writes the data WAL",
             metrics.wal_thread_busy.clone(),
         );
         registry.register(
