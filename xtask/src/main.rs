@@ -27,10 +27,10 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::{Context, Result};
+use chronik_bench::{self as bench, coordinators, cost, endurance, figures, partitions, throughput};
+use chronik_clients::{self as clients, monitoring};
+use chronik_differential_runner::{compare, differential, link, mirror};
 use chronik_rig::workspace::{cargo, target_dir};
-use chronik_suites::bench::{self, coordinators, cost, endurance, figures, partitions, throughput};
-use chronik_suites::kafka::{compare, differential, link, mirror};
-use chronik_suites::{clients, monitoring};
 use clap::Parser;
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");

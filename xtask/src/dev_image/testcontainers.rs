@@ -3,9 +3,9 @@
 use std::path::Path;
 
 use anyhow::{Context, Result};
+use chronik_clients::Places;
 use chronik_rig::process::Run;
 use chronik_rig::workspace::target_dir;
-use chronik_suites::clients::Places;
 
 use super::docker::{Docker, IMAGE};
 

@@ -116,7 +116,7 @@ pub fn provide(root: &Path, steps: &[&Step], level: Level, install: bool) -> Res
     }
     if steps.iter().any(|step| WITH_CLIENTS.contains(&step.name)) {
         let is_needed = |client: &str| level > Level::Push || client == CLIENT_FOR_PUSH;
-        chronik_suites::clients::install_where(root, is_needed)?;
+        chronik_clients::install_where(root, is_needed)?;
     }
     Ok(())
 }

@@ -80,8 +80,17 @@ const fn step(
 }
 
 /// The members of the workspace that `cargo test` leaves out.
-pub const HARNESS: [&str; 6] =
-    ["chronik-crash", "chronik-differential", "chronik-e2e", "chronik-rig", "chronik-suites", "xtask"];
+pub const HARNESS: [&str; 9] = [
+    "chronik-bench",
+    "chronik-clients",
+    "chronik-crash",
+    "chronik-differential",
+    "chronik-differential-runner",
+    "chronik-e2e",
+    "chronik-failover",
+    "chronik-rig",
+    "xtask",
+];
 /// The fuzz targets, and the Rust client that the broker is tested with.
 const OTHER_WORKSPACES: [&str; 2] = ["broker/rigs/fuzz/Cargo.toml", "e2e/clients/rust/Cargo.toml"];
 

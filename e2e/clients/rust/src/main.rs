@@ -4,7 +4,7 @@ mod group;
 mod plain;
 /// The records that every client writes, shared with `xtask`.
 #[allow(dead_code)]
-#[path = "../../../suites/src/clients/records.rs"]
+#[path = "../../src/records.rs"]
 mod records;
 mod security;
 mod transact;
