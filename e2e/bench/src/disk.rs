@@ -2,10 +2,8 @@
 
 mod brokers;
 mod cases;
-pub mod large_group;
 pub mod neighbours;
 mod run;
-pub mod slow_clients;
 
 use std::time::Duration;
 

@@ -114,14 +114,8 @@ pub struct Args {
     /// Measure quiet topics while other work saturates a modelled disk; about 20 minutes, as root.
     #[arg(long, group = "modelled", conflicts_with_all = ["cluster", "security", "latency", "counts", "rows"])]
     neighbours: bool,
-    /// Measure a fast consumer and a fast producer beside slow ones; about two minutes.
-    #[arg(long, conflicts_with_all = ["cluster", "security", "latency", "counts", "modelled", "rows"])]
-    slow_clients: bool,
-    /// Measure a group of 500 members with 1,000 topics, and a producer beside it; about four minutes.
-    #[arg(long, conflicts_with_all = ["cluster", "security", "latency", "counts", "modelled", "rows", "slow_clients"])]
-    large_group: bool,
     /// Measure bulk loads and backlogs on the machine's own disk, with memory limits; about 30 minutes, as root.
-    #[arg(long, conflicts_with_all = ["cluster", "security", "latency", "counts", "modelled", "rows", "slow_clients", "large_group"])]
+    #[arg(long, conflicts_with_all = ["cluster", "security", "latency", "counts", "modelled", "rows"])]
     fast_disk: bool,
     /// With --fast-disk: only these loads.
     #[arg(long, requires = "fast_disk", value_delimiter = ',')]
@@ -175,7 +169,7 @@ pub fn run(root: &Path, args: &Args) -> Result<()> {
     let needs_tools = chosen.iter().any(|row| matches!(row.load, Load::Batches | Load::Read)) && !args.disk
         || args.cases.contains(&disk::Case::Java)
         || args.disk && args.cases.is_empty();
-    let has_java_clients = args.fast_disk || args.neighbours || args.slow_clients || args.large_group;
+    let has_java_clients = args.fast_disk || args.neighbours;
     let jars = match args.no_kafka && !needs_tools && !has_java_clients {
         true => None,
         false => Some(kafka::fetch_jars(root)?),
@@ -200,12 +194,8 @@ pub fn run(root: &Path, args: &Args) -> Result<()> {
                 &args.loads,
                 args.rounds.unwrap_or(if args.quick { 1 } else { 3 }),
             )?;
-        } else if args.neighbours {
-            disk::neighbours::run(&bed, root, &selection, &args.beside)?;
-        } else if args.large_group {
-            disk::large_group::run(&bed, root, &selection)?;
         } else {
-            disk::slow_clients::run(&bed, root, &selection)?;
+            disk::neighbours::run(&bed, root, &selection, &args.beside)?;
         }
         return Ok(fs::remove_dir_all(&dir)?);
     }

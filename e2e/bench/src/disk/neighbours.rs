@@ -37,21 +37,20 @@ pub struct Measured {
     disk: DiskRates,
 }
 
-/// Runs a Java program of `e2e/bench/java`.
+/// Runs `Neighbours.java`.
 #[derive(Clone, Copy)]
-pub(super) struct Java<'a> {
-    pub root: &'a Path,
-    pub jars: &'a Path,
-    pub file: &'a str,
+struct Java<'a> {
+    root: &'a Path,
+    jars: &'a Path,
 }
 
 impl Java<'_> {
-    pub fn command(self, brokers: &Brokers<'_>, words: &str) -> process::Run {
+    fn command(self, brokers: &Brokers<'_>, words: &str) -> process::Run {
         // A small JVM, which leaves the processors to the brokers.
         let options = ["-Xmx512M", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-cp"];
         process::Run::new("java")
             .args(options)
-            .args([self.jars.join("*"), self.root.join("e2e/bench/java").join(self.file)])
+            .args([self.jars.join("*"), self.root.join("e2e/bench/java/Neighbours.java")])
             .args([brokers.bootstrap()])
             .args(words.split_whitespace())
             .limit(FINISH_LIMIT)
@@ -100,7 +99,7 @@ pub(crate) fn measure(
     (program, model, neighbour): (Program<'_>, Model, Neighbour),
     seconds: f64,
 ) -> Result<Measured> {
-    let java = Java { root, jars: bed.jars()?, file: "Neighbours.java" };
+    let java = Java { root, jars: bed.jars()? };
     let mut brokers = Brokers::start(bed, program, model, neighbour.brokers())?;
     let measured =
         probe(&mut brokers, &Load { neighbour, model, java, bed }, seconds).context(program.name())?;
