@@ -44,7 +44,7 @@ enum Task {
     Quickstart(quickstart::Args),
     /// Benchmark Chronik, Apache Kafka and a minimal reference server (the floor), and print a table.
     Bench(bench::Args),
-    /// Measure all figures that the manual publishes, and write its tables and its plot.
+    /// Measure all figures that the manual publishes, and write its tables and its charts.
     Figures(figures::Args),
     /// Test the broker with real Kafka clients.
     Clients(clients::Args),
@@ -68,7 +68,7 @@ enum Task {
     Lifecycle(failover::Args),
     /// Give three brokers with 512 MiB bursts of clients that need much memory.
     Memory(failover::Args),
-    /// Measure the processor time for compressed batches and for a backlog, for Chronik and Kafka.
+    /// Measure the CPU time for compressed batches and for a backlog, for Chronik and Kafka.
     Cost(cost::Args),
     /// Build the older versions that `lifecycle` and `e2e` upgrade.
     Versions,
@@ -124,7 +124,10 @@ fn run(task: &Task) -> Result<()> {
         Task::Test(args) => test::run(&root, args),
         Task::Quickstart(args) => quickstart::run(&root, args),
         Task::Bench(args) => bench::run(&root, args),
-        Task::Figures(args) => figures::run(&root, args),
+        Task::Figures(args) => {
+            let build = &|| versions::last_release(&root);
+            figures::run(&root, args, &figures::Previous { commit: versions::LAST_RELEASE, build })
+        }
         Task::Clients(args) => clients::run(&root, args),
         Task::Compare(args) => compare::run(&root, args),
         Task::Coordinators(args) => coordinators::run(&root, args),

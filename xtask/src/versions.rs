@@ -1,4 +1,4 @@
-//! `cargo xtask versions`: builds the older versions that tests upgrade, from git.
+//! `cargo xtask versions`: builds the older versions that tests upgrade and benchmarks compare, from git.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -10,6 +10,8 @@ use chronik_rig::workspace::succeed;
 pub const FIRST: &str = "512d7ad";
 /// The last build of version 0.1.0, with feature level 12.
 pub const PREVIOUS: &str = "5e788457";
+/// Version 0.2.0, beside which the figures are measured.
+pub const LAST_RELEASE: &str = "e64b6da4";
 
 /// The package and the name of a program.
 pub type Program = (&'static str, &'static str);
@@ -27,7 +29,17 @@ pub fn build_all(root: &Path) -> Result<()> {
 
 /// A directory with these programs of a commit. They are built once, and nothing else is kept.
 pub fn programs_of(root: &Path, commit: &str, programs: &[Program]) -> Result<PathBuf> {
-    let dir = std::path::absolute(crate::target_dir(root))?.join("versions").join(commit);
+    build_once(root, commit, programs, "ci")
+}
+
+/// The broker of [`LAST_RELEASE`], as it is in the images.
+pub fn last_release(root: &Path) -> Result<PathBuf> {
+    let dir = build_once(root, LAST_RELEASE, &[BROKER], "dist");
+    Ok(dir.with_context(|| format!("cannot build commit {LAST_RELEASE}; fetch it"))?.join(BROKER.1))
+}
+
+fn build_once(root: &Path, commit: &str, programs: &[Program], profile: &str) -> Result<PathBuf> {
+    let dir = std::path::absolute(crate::target_dir(root))?.join("versions").join(commit).join(profile);
     let missing: Vec<_> = programs.iter().filter(|(_, name)| !dir.join(name).exists()).collect();
     if missing.is_empty() {
         return Ok(dir);
@@ -36,11 +48,11 @@ pub fn programs_of(root: &Path, commit: &str, programs: &[Program]) -> Result<Pa
     let source = dir.join("source");
     extract(root, commit, ".", &source)?;
     // In the usual target directory, they would replace the current programs.
-    let build = ["build", "--locked", "--profile", "ci", "--target-dir", "target"];
+    let build = ["build", "--locked", "--profile", profile, "--target-dir", "target"];
     let packages = missing.iter().flat_map(|(package, _)| ["-p", package]);
     succeed(crate::cargo().args(build).args(packages).current_dir(&source))?;
     for (_, name) in missing {
-        std::fs::rename(source.join("target/ci").join(name), dir.join(name))?;
+        std::fs::rename(source.join("target").join(profile).join(name), dir.join(name))?;
     }
     std::fs::remove_dir_all(&source)?;
     Ok(dir)

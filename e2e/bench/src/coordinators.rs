@@ -135,8 +135,7 @@ pub fn run(root: &Path, args: &Args) -> Result<()> {
     let disk = Disk::below(&dir)?;
     let program = args.place.program(|| build_dist(root))?;
     let jars = kafka::fetch_jars(root)?;
-    let bed =
-        Testbed { program: &program, jars: Some(&jars), dir: &dir, disk: &disk, settings: &args.place.set };
+    let bed = Testbed::new(&program, Some(&jars), &dir, &disk, &args.place.set);
     let rows = rows(args.seconds);
     let rounds = Rounds::after_warm_up(args.rounds);
     let plan = Plan { root, rows: &rows, rounds, with_kafka: !args.no_kafka };
@@ -179,7 +178,7 @@ impl Plan<'_> {
     /// # Errors
     /// When a server does not start, or a measurement or its checks fail.
     pub fn measure(&self, bed: &Testbed<'_>) -> Result<Vec<Measured>> {
-        let mut brokers = super::side_by_side(bed, self.with_kafka)?;
+        let mut brokers = super::warm_side_by_side(bed, self.with_kafka)?;
         let tools = self.tools(bed)?;
         let mut servers = Vec::new();
         for (server, _) in &brokers {

@@ -75,14 +75,14 @@ pub fn run(root: &Path, args: &Args) -> Result<()> {
     let (program, jars) = (args.place.program(|| build_dist(root))?, kafka::fetch_jars(root)?);
     let disk = Disk::below(&dir)?;
     let settings = [&[SMALL_CACHE.to_owned()], &args.place.set[..]].concat();
-    let bed = Testbed { program: &program, jars: Some(&jars), dir: &dir, disk: &disk, settings: &settings };
+    let bed = Testbed::new(&program, Some(&jars), &dir, &disk, &settings);
 
     let start = |name: &'static str, program: &Path, more: &[String]| -> Result<Named> {
         let mut broker = Server::chronik(program, &dir.join(name), &[&settings[..], more].concat())?;
         broker.wait_ready()?;
         Ok((name, broker))
     };
-    let both = super::side_by_side(&bed, true)?;
+    let both = super::warm_side_by_side(&bed, true)?;
     let unchecked =
         start("Chronik unchecked", &program, &["chronik.check.compressed.records=false".to_owned()])?;
     let previous =
@@ -106,7 +106,7 @@ pub fn run(root: &Path, args: &Args) -> Result<()> {
 /// # Errors
 /// When a server does not start, or a run fails.
 pub(super) fn measure_codecs(bed: &Testbed<'_>, rounds: Rounds, mib: u32) -> Result<Vec<Row>> {
-    let both = super::side_by_side(bed, true)?;
+    let both = super::warm_side_by_side(bed, true)?;
     let mut runs = Vec::new();
     for codec in CODECS {
         runs.extend(both.iter().map(|broker| (broker, Some(codec))));

@@ -11,7 +11,7 @@ use anyhow::{Result, ensure};
 use chronik_faultfs::limited::{FileSystem, Limits};
 use clap::ValueEnum;
 
-pub use self::brokers::{Latency, Program, Report};
+pub use self::brokers::{Brokers, Latency, Program, Report};
 pub use self::cases::Case;
 pub use self::run::{Measured, Run, worst_second};
 use super::Testbed;

@@ -1,7 +1,8 @@
-//! `cargo xtask bench --fast-disk`: bulk loads on the machine's own disk, where processor time is the limit.
+//! `cargo xtask bench --fast-disk`: producers and consumers on the machine's own disk, where CPU time is the limit.
 //!
 //! All servers run all the time, each with a memory limit, and take turns. A ratio is the median of those within each round.
 
+mod consumers;
 mod fetcher;
 mod loads;
 mod servers;
@@ -15,14 +16,13 @@ use std::time::Instant;
 use anyhow::{Context, Result};
 use chronik_rig::cgroup::Cgroup;
 
-pub use self::loads::Load;
-use self::loads::Sample;
+pub use self::loads::{Load, Sample};
 use self::servers::Contender;
-use super::Testbed;
 use super::disk::{Selection, all_if_empty, name_of};
 use super::rounds::Rounds;
 use super::rows::median;
 use super::table::{cell, columns, ms};
+use super::{Testbed, pressure};
 
 const SECONDS: f64 = 6.0;
 const HEAD: [&str; 9] =
@@ -30,35 +30,93 @@ const HEAD: [&str; 9] =
 const LEGEND: &str =
     "A ratio is to the last server. worst s: the worst second over the mean. Kafka does not flush.";
 
+/// What is measured, and how often.
+pub struct Plan<'a> {
+    pub loads: &'a [Load],
+    pub rounds: usize,
+    pub seconds: f64,
+    pub previous: Option<&'a Path>,
+    /// Whether Chronik also runs with `pwrite`.
+    pub without_io_uring: bool,
+    pub with_kafka: bool,
+}
+
+/// The counted runs of one server under one load.
+pub struct Measured {
+    pub load: Load,
+    pub server: &'static str,
+    pub samples: Vec<Sample>,
+}
+
 /// Measures, and prints a table.
 ///
 /// # Errors
 /// When a server does not start, or a load fails.
 pub fn run(bed: &Testbed<'_>, selection: &Selection<'_>, loads: &[Load], rounds: usize) -> Result<()> {
     println!("the disk takes {:.0} MB/s directly", direct_bytes_per_second(bed.dir)? / 1e6);
-    let cgroup = Cgroup::create().context("each server needs a memory limit")?;
-    let contenders = Contender::start_all(bed, selection, &cgroup)?;
-    let seconds = selection.seconds.unwrap_or(SECONDS);
+    let plan = Plan {
+        loads: all_if_empty(loads),
+        rounds,
+        seconds: selection.seconds.unwrap_or(SECONDS),
+        previous: selection.previous,
+        without_io_uring: true,
+        with_kafka: selection.with_kafka,
+    };
+    let all = plan.measure(bed)?;
 
     let mut lines = vec![HEAD.map(String::from).to_vec()];
-    for &load in all_if_empty(loads) {
-        let mut samples = vec![Vec::new(); contenders.len()];
-        for round in (Rounds { warm_up: 0, counted: rounds }).iter() {
-            for (contender, samples) in round.order(contenders.iter().zip(&mut samples)) {
-                let title = format!("{}, {}", name_of(&load), contender.name);
-                let sample = load.measure(contender, seconds).context(title.clone())?;
-                eprintln!("{round}  {title}: {:.0} MB/s", sample.megabytes_per_second);
-                samples.push(sample);
-            }
-        }
-
-        let peer = samples.last().context("there is no server")?;
-        for (contender, samples) in contenders.iter().zip(&samples) {
-            lines.push(line(format!("{}, {}", name_of(&load), contender.name), samples, peer));
-        }
+    for servers in all.chunk_by(|one, next| one.load == next.load) {
+        let peer = &servers[servers.len() - 1];
+        lines.extend(servers.iter().map(|own| line(own.title(), &own.samples, &peer.samples)));
     }
     println!("\n{}{LEGEND}", columns(&lines));
     Ok(())
+}
+
+impl Plan<'_> {
+    /// Starts the servers, and runs all rounds. The results are ordered by load, and then by server.
+    ///
+    /// # Errors
+    /// When a server does not start, or a load fails.
+    pub(crate) fn measure(&self, bed: &Testbed<'_>) -> Result<Vec<Measured>> {
+        let cgroup = Cgroup::create().context("each server needs a memory limit")?;
+        let contenders = Contender::start_all(bed, self, &cgroup)?;
+
+        let mut all = Vec::new();
+        for &load in self.loads {
+            all.extend(self.in_turns(load, &contenders)?);
+        }
+        Ok(all)
+    }
+
+    fn in_turns(&self, load: Load, contenders: &[Contender<'_>]) -> Result<Vec<Measured>> {
+        let unmeasured =
+            |contender: &Contender<'_>| Measured { load, server: contender.name, samples: Vec::new() };
+        let mut all: Vec<Measured> = contenders.iter().map(unmeasured).collect();
+
+        // The servers' warm-up has only one consumer that waits for records.
+        let rounds = Rounds { warm_up: usize::from(load == Load::Consumers), counted: self.rounds };
+        for round in rounds.iter() {
+            for (contender, measured) in round.order(contenders.iter().zip(&mut all)) {
+                let watched = pressure::watch(|| load.measure(contender, self.seconds));
+                let (sample, pressure) = watched.with_context(|| measured.title())?;
+                eprintln!(
+                    "{round}  {}: {:.0} MB/s, {:.0} us/MB",
+                    measured.title(),
+                    sample.megabytes_per_second,
+                    sample.processor_us_per_megabyte
+                );
+                measured.samples.extend(round.is_counted().then_some(Sample { pressure, ..sample }));
+            }
+        }
+        Ok(all)
+    }
+}
+
+impl Measured {
+    fn title(&self) -> String {
+        format!("{}, {}", name_of(&self.load), self.server)
+    }
 }
 
 fn line(title: String, samples: &[Sample], peer: &[Sample]) -> Vec<String> {
@@ -82,7 +140,7 @@ fn line(title: String, samples: &[Sample], peer: &[Sample]) -> Vec<String> {
 }
 
 /// Writes 2 GiB to a new file with `O_DIRECT`.
-fn direct_bytes_per_second(dir: &Path) -> Result<f64> {
+pub fn direct_bytes_per_second(dir: &Path) -> Result<f64> {
     const BLOCK: usize = 4096;
     const WRITE_BYTES: usize = 8 << 20;
     const WRITES: usize = 256;

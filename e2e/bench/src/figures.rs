@@ -4,6 +4,7 @@
 //! A *section* is one benchmark with its tables. Each is stored when it is finished, so that a run can be continued.
 //! A *trial* is a run that does not write into the manual.
 
+mod bars;
 mod headline;
 mod markdown;
 mod notes;
@@ -20,6 +21,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use chronik_rig::cgroup::Cgroup;
 use chronik_rig::kafka;
 use chronik_rig::process::until;
 use chronik_rig::system::{JAVA, Missing, OPENSSL, Program};
@@ -36,7 +38,7 @@ use store::{Finished, Store};
 /// What the benchmarks need besides a JDK, Maven and OpenSSL.
 const PROGRAMS: [Program; 2] = [("git", "git"), ("jcmd", "default-jdk-headless")];
 /// The most that a section writes, with a reserve for the topics that Kafka deletes only after a minute.
-const DISK_GIB_MIN: u64 = 20;
+const DISK_GIB_MIN: u64 = 30;
 /// A machine whose processors are busier than this without a load is doing other work.
 const IDLE_BUSY_MAX: f64 = 0.1;
 /// How long a section waits for other work to end.
@@ -64,6 +66,13 @@ pub struct Args {
     dir: Option<PathBuf>,
 }
 
+/// The previous release, which is measured beside the loads of the README unless the run is a quick one.
+pub struct Previous<'a> {
+    pub commit: &'a str,
+    /// Returns its `chronik` program.
+    pub build: &'a dyn Fn() -> Result<PathBuf>,
+}
+
 impl Args {
     fn is_trial(&self) -> bool {
         self.quick || self.program.is_some() || self.output.is_some()
@@ -74,7 +83,7 @@ impl Args {
 ///
 /// # Errors
 /// When a requirement is not met, or a section has failed. The other sections are measured and kept all the same.
-pub fn run(root: &Path, args: &Args) -> Result<()> {
+pub fn run(root: &Path, args: &Args, previous: &Previous<'_>) -> Result<()> {
     let home = target_dir(root).join("figures");
     let parent = args.dir.as_deref().unwrap_or(&home);
     fs::create_dir_all(parent)?;
@@ -94,18 +103,27 @@ pub fn run(root: &Path, args: &Args) -> Result<()> {
 
     let jars = kafka::fetch_jars(root)?;
     let program = private_program(root, args, &dir)?;
+    let previous_program = (!args.quick).then(previous.build).transpose()?;
     let origin = Origin {
         checkout,
         program_checksum: origin::checksum(&fs::read(&program)?),
         is_built: args.program.is_none(),
         is_quick: args.quick,
+        previous: previous_program.is_some().then(|| previous.commit.to_owned()),
         kafka: kafka::VERSION.to_owned(),
         machine: machine(&disk),
     };
     let store = Store::open(&home, origin)?;
 
-    let bed = Testbed { program: &program, jars: Some(&jars), dir: &dir, disk: &disk, settings: &[] };
-    let failed = measure_sections(root, args, &bed, &store)?;
+    let bed = Testbed::new(&program, Some(&jars), &dir, &disk, &[]).quick_if(args.quick);
+    let place = Workplace {
+        root,
+        bed,
+        previous: previous_program.as_deref(),
+        plot: &store.plot(),
+        quick: args.quick,
+    };
+    let failed = measure_sections(args, &place, &store)?;
     run_dir.disable_cleanup(!failed.is_empty());
 
     pages.write(&store)?;
@@ -127,6 +145,8 @@ fn check_requirements(dir: &Path) -> Result<()> {
         anyhow::bail!("limited disks cannot be modelled: {why}");
     }
 
+    Cgroup::create().context("the servers of a section need memory limits")?;
+
     let space = rustix::fs::statvfs(dir)?;
     let free_gib = (space.f_bavail * space.f_frsize) >> 30;
     ensure!(free_gib >= DISK_GIB_MIN, "{} has {free_gib} GiB free, and needs {DISK_GIB_MIN}", dir.display());
@@ -145,7 +165,7 @@ fn private_program(root: &Path, args: &Args, dir: &Path) -> Result<PathBuf> {
 }
 
 /// Measures and stores the sections that are due, and returns the names of those that have failed.
-fn measure_sections(root: &Path, args: &Args, bed: &Testbed<'_>, store: &Store) -> Result<Vec<String>> {
+fn measure_sections(args: &Args, place: &Workplace<'_>, store: &Store) -> Result<Vec<String>> {
     let mut due = args.sections.clone();
     if due.is_empty() {
         let finished = store.finished()?;
@@ -156,7 +176,7 @@ fn measure_sections(root: &Path, args: &Args, bed: &Testbed<'_>, store: &Store) 
     for section in due {
         eprintln!("\n== {section}");
         let begun = Instant::now();
-        match measure_section(section, root, args, bed, store) {
+        match measure_section(section, args, place, store) {
             Ok(()) => eprintln!("== {section}: finished after {} s", begun.elapsed().as_secs()),
             Err(error) => {
                 eprintln!("== {section}: FAILED: {error:#}");
@@ -167,14 +187,8 @@ fn measure_sections(root: &Path, args: &Args, bed: &Testbed<'_>, store: &Store) 
     Ok(failed)
 }
 
-fn measure_section(
-    section: Section,
-    root: &Path,
-    args: &Args,
-    bed: &Testbed<'_>,
-    store: &Store,
-) -> Result<()> {
-    let dir = bed.dir.join(section.to_string());
+fn measure_section(section: Section, args: &Args, place: &Workplace<'_>, store: &Store) -> Result<()> {
+    let dir = place.bed.dir.join(section.to_string());
     fs::create_dir_all(&dir)?;
     write_back(&dir)?;
 
@@ -186,8 +200,8 @@ fn measure_section(
     std::thread::sleep(AT_REST);
     let flush_us = probe.finish()?.p50_us;
 
-    let bed = Testbed { dir: &dir, ..*bed };
-    let tables = section.measure(&Workplace { root, bed, plot: store.plot(), quick: args.quick })?;
+    let bed = Testbed { dir: &dir, ..place.bed };
+    let tables = section.measure(&Workplace { bed, ..*place })?;
     store.save(section, Finished { flush_us, tables })?;
     Ok(fs::remove_dir_all(&dir)?)
 }

@@ -1,7 +1,12 @@
 //! The files in a server's directory, while it runs.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+
+/// The directory for a server with this name in tables. Kafka takes a comma in a path for a separator.
+pub fn dir_of(parent: &Path, server: &str) -> PathBuf {
+    parent.join(server.replace(',', "").replace(' ', "-"))
+}
 
 pub fn each_file(dir: &Path, visit: &mut impl FnMut(&Path, &fs::Metadata)) {
     for entry in fs::read_dir(dir).into_iter().flatten().flatten() {

@@ -61,8 +61,6 @@ pub(super) struct Comparison<'a> {
     pub seconds: f64,
     /// The seconds before it, which are not measured.
     pub warmup: f64,
-    /// The seconds of load that a cluster of Kafka gets before its first run.
-    pub kafka_warmup: f64,
 }
 
 /// In microseconds.
@@ -195,7 +193,7 @@ impl<'a> Comparison<'a> {
 
         if let Program::Kafka(_) = program {
             // Java compiles its hot code first. Chronik is measured from its start.
-            let long = Comparison { seconds: self.kafka_warmup, ..*self };
+            let long = Comparison { seconds: self.bed.warm_up_seconds, ..*self };
             long.measure(("Kafka, warming up", None), brokers, &load(0, RATES[1] / 2))?;
         }
 

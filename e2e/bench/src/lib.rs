@@ -29,6 +29,7 @@ pub mod throughput;
 pub mod tier;
 mod turns;
 mod used;
+mod warm_up;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -48,6 +49,7 @@ use turns::Turns;
 
 /// The names of the servers in tables, with their default settings.
 const CHRONIK: &str = "Chronik";
+const PREVIOUS: &str = "Chronik, previous";
 const KAFKA: &str = "Kafka";
 
 /// With `--cluster`, no round begins that would take longer than this in all.
@@ -68,9 +70,26 @@ struct Testbed<'a> {
     disk: &'a Disk,
     /// Chronik's settings, beyond its defaults.
     settings: &'a [String],
+    /// How long Kafka is warmed up.
+    warm_up_seconds: f64,
 }
 
 impl<'a> Testbed<'a> {
+    fn new(
+        program: &'a Path,
+        jars: Option<&'a Path>,
+        dir: &'a Path,
+        disk: &'a Disk,
+        settings: &'a [String],
+    ) -> Self {
+        Testbed { program, jars, dir, disk, settings, warm_up_seconds: warm_up::KAFKA_SECONDS }
+    }
+
+    /// With a short warm-up if `is_quick`.
+    fn quick_if(self, is_quick: bool) -> Self {
+        if is_quick { Testbed { warm_up_seconds: 5.0, ..self } } else { self }
+    }
+
     fn jars(&self) -> Result<&'a Path> {
         self.jars.context("no jars of Kafka")
     }
@@ -175,7 +194,7 @@ pub fn run(root: &Path, args: &Args) -> Result<()> {
         false => Some(kafka::fetch_jars(root)?),
     };
     let settings = &args.place.set;
-    let bed = Testbed { program: &program, jars: jars.as_deref(), dir: &dir, disk: &disk, settings };
+    let bed = Testbed::new(&program, jars.as_deref(), &dir, &disk, settings).quick_if(args.quick);
     if args.disk || has_java_clients {
         println!("{}", machine(&disk));
         let seconds = args.duration.or(args.quick.then_some(3.0));
@@ -208,7 +227,6 @@ pub fn run(root: &Path, args: &Args) -> Result<()> {
             rounds: 1,
             seconds,
             warmup: if args.quick { 0.5 } else { args.warmup },
-            kafka_warmup: 4.0 * seconds,
         };
         comparison.run(&out)?;
         return Ok(fs::remove_dir_all(&dir)?);
@@ -239,6 +257,15 @@ fn side_by_side(bed: &Testbed<'_>, kafka: bool) -> Result<Vec<(&'static str, Ser
     }
     for (name, broker) in &mut brokers {
         broker.wait_ready().context(*name)?;
+    }
+    Ok(brokers)
+}
+
+/// The same, and warms Kafka up.
+fn warm_side_by_side(bed: &Testbed<'_>, kafka: bool) -> Result<Vec<(&'static str, Server)>> {
+    let brokers = side_by_side(bed, kafka)?;
+    if let Some((_, kafka)) = brokers.iter().find(|(name, _)| *name == KAFKA) {
+        warm_up::kafka(bed.program, &kafka.bootstrap, bed.warm_up_seconds)?;
     }
     Ok(brokers)
 }

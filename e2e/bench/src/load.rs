@@ -13,15 +13,14 @@ use super::perf_tools::PerfTools;
 use super::rows::{Load, Row, Sample, Target};
 use super::security::{Access, Listeners};
 use super::used::Used;
+use super::warm_up::KAFKA_SECONDS;
 
 /// The topic that Kafka's consumer reads.
 const READ_TOPIC: &str = "bench-read";
 /// Size of the values that Kafka's tools write.
 const VALUE_BYTES: u64 = 1024;
-/// The longest warm-up, in runs.
-const WARM_UP_RUNS: usize = 18;
-/// The shortest one of a cold Kafka. Its rate may stand still for a while, although Java is still compiling.
-const KAFKA_WARM_UP_RUNS_MIN: usize = 12;
+/// The length of a run of the warm-up.
+const WARM_UP_RUN_SECONDS: f64 = 5.0;
 /// A warm server's rate rises by less than this from run to run.
 const RISING: f64 = 1.05;
 
@@ -118,8 +117,8 @@ impl<'a> Setup<'a> {
         Ok(if row.load == Load::Connections { &listeners.scram } else { &listeners.tls }.clone())
     }
 
-    /// Prepares a row. A server that is not `warm` gets load until its rate stops rising, because Java compiles its hot
-    /// code first. Chronik's records are read back once; returns whether that was done.
+    /// Prepares a row. A server that is not `warm` gets load: Chronik until its rate stops rising, and Kafka for its whole
+    /// warm-up, since its rate may stand still while Java compiles. Chronik's records are read back once; returns whether that was done.
     ///
     /// # Errors
     /// When a run fails or a record is missing.
@@ -139,14 +138,14 @@ impl<'a> Setup<'a> {
                 return self.read(row, size).map(|_| false);
             }
         };
-        let size = Size { warmup: 0.0, duration: (2.5 * size.duration).min(5.0), ..size };
-        let runs_min = if matches!(row.target, Target::Kafka(_)) { KAFKA_WARM_UP_RUNS_MIN } else { 1 };
+        let size = Size { warmup: 0.0, duration: WARM_UP_RUN_SECONDS, ..size };
+        let runs_max = if warm { 1 } else { (KAFKA_SECONDS / WARM_UP_RUN_SECONDS) as usize };
         let (mut best, mut steady) = (0.0, 0);
-        for run in 1..=if warm { 1 } else { WARM_UP_RUNS } {
+        for _ in 0..runs_max {
             let rate = self.closed_loop(row, producers, size, false)?.records_per_second;
             steady = if rate > best * RISING { 0 } else { steady + 1 };
             best = rate.max(best);
-            if steady >= 2 && run >= runs_min {
+            if steady >= 2 && !matches!(row.target, Target::Kafka(_)) {
                 break;
             }
         }

@@ -120,7 +120,7 @@ pub fn run(root: &Path, args: &Args) -> Result<()> {
     let (partitions, seconds) =
         if args.quick { (args.loaded * 3, 1.0) } else { (args.partitions, args.seconds) };
     ensure!(args.loaded > 0 && partitions > args.loaded, "--partitions must be greater than --loaded");
-    let bed = Testbed { program: &program, jars: None, dir: &dir, disk: &disk, settings: &args.place.set };
+    let bed = Testbed::new(&program, None, &dir, &disk, &args.place.set);
     let plan = Plan { partitions, loaded: args.loaded, rate: args.rate, seconds, quick: args.quick };
     let [few, many] = plan.measure(&bed)?;
     println!("\n{}", machine(&disk));

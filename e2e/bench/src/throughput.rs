@@ -84,8 +84,7 @@ pub fn run(root: &Path, args: &Args) -> Result<()> {
     let disk = Disk::below(&dir)?;
     let program = args.place.program(|| build_dist(root))?;
     let jars = kafka::fetch_jars(root)?;
-    let bed =
-        Testbed { program: &program, jars: Some(&jars), dir: &dir, disk: &disk, settings: &args.place.set };
+    let bed = Testbed::new(&program, Some(&jars), &dir, &disk, &args.place.set);
     let plan = Plan {
         rounds: Rounds::after_warm_up(args.rounds),
         mib: args.mib,
@@ -143,7 +142,7 @@ impl Plan<'_> {
     /// # Errors
     /// When a server does not start, a run fails, or a record is missing.
     pub fn measure(&self, bed: &Testbed<'_>) -> Result<Vec<Row>> {
-        let mut brokers = super::side_by_side(bed, self.with_kafka)?;
+        let mut brokers = super::warm_side_by_side(bed, self.with_kafka)?;
         let mut rows = Vec::new();
         for &partitions in self.partitions {
             rows.extend(brokers.iter().map(|(server, _)| Row { server, partitions, samples: Vec::new() }));

@@ -14,7 +14,8 @@ use chronik_rig::server::{Server, chronik_cluster};
 use serde::Deserialize;
 
 use super::Model;
-use crate::{CHRONIK, KAFKA, Testbed, host, write_back};
+use crate::files::dir_of;
+use crate::{CHRONIK, KAFKA, PREVIOUS, Testbed, host, write_back};
 
 /// A real machine gives Kafka more, and so better latencies. With more, its rate would take minutes to settle.
 const KAFKA_DIRTY_BYTES: u64 = 128 << 20;
@@ -36,7 +37,7 @@ impl Program<'_> {
     pub fn name(self) -> &'static str {
         match self {
             Program::Current(_) => CHRONIK,
-            Program::Previous(_) => "previous",
+            Program::Previous(_) => PREVIOUS,
             Program::Kafka(_) => KAFKA,
         }
     }
@@ -78,14 +79,14 @@ pub struct Brokers<'a> {
     disks: Vec<LimitedDisk>,
     pub dir: PathBuf,
     pub program: Program<'a>,
+    pub model: Model,
     /// The program for loads and commands.
     tool: &'a Path,
-    model: Model,
 }
 
 impl<'a> Brokers<'a> {
     pub fn start(bed: &Testbed<'a>, program: Program<'a>, model: Model, count: usize) -> Result<Brokers<'a>> {
-        Brokers::start_in(bed.dir.join(program.name()), bed, program, model, count)
+        Brokers::start_in(dir_of(bed.dir, program.name()), bed, program, model, count)
     }
 
     pub fn start_in(

@@ -78,7 +78,8 @@ pub fn run(
             let mut results = Vec::new();
             for &program in programs.iter().filter(|program| neighbour.runs_on(**program)) {
                 let seconds = selection.seconds.unwrap_or(SECONDS);
-                results.push((program, measure(bed, root, (program, model, neighbour), seconds)?));
+                let brokers = Brokers::start(bed, program, model, neighbour.brokers())?;
+                results.push((program, measure(bed, root, brokers, neighbour, seconds)?));
             }
 
             let kafka = results.iter().find(|(program, _)| program.is_kafka()).map(|(_, measured)| measured);
@@ -92,17 +93,16 @@ pub fn run(
     Ok(())
 }
 
-/// One program beside one neighbour, with new disks and brokers.
+/// Measures new brokers beside one neighbour, and removes them.
 pub(crate) fn measure(
     bed: &Testbed<'_>,
     root: &Path,
-    (program, model, neighbour): (Program<'_>, Model, Neighbour),
+    mut brokers: Brokers<'_>,
+    neighbour: Neighbour,
     seconds: f64,
 ) -> Result<Measured> {
-    let java = Java { root, jars: bed.jars()? };
-    let mut brokers = Brokers::start(bed, program, model, neighbour.brokers())?;
-    let measured =
-        probe(&mut brokers, &Load { neighbour, model, java, bed }, seconds).context(program.name())?;
+    let load = Load { neighbour, model: brokers.model, java: Java { root, jars: bed.jars()? }, bed };
+    let measured = probe(&mut brokers, &load, seconds).context(brokers.program.name())?;
     brokers.remove()?;
     Ok(measured)
 }

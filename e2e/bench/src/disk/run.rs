@@ -59,7 +59,11 @@ pub struct Run<'a> {
 
 impl Run<'_> {
     pub fn measure(&self) -> Result<Measured> {
-        let mut brokers = Brokers::start(self.bed, self.program, self.model, self.case.brokers())?;
+        self.measure_on(Brokers::start(self.bed, self.program, self.model, self.case.brokers())?)
+    }
+
+    /// With new brokers of this program and model, which are removed afterwards.
+    pub(crate) fn measure_on(&self, mut brokers: Brokers<'_>) -> Result<Measured> {
         brokers.create_topic(TOPIC, self.case.partitions(), None)?;
         brokers.fill(TOPIC)?;
         brokers.rest()?;

@@ -8,6 +8,7 @@ use anyhow::{Context, Result, ensure};
 /// The defaults of Kafka's consumer.
 const PARTITION_BYTES_MAX: i32 = 1 << 20;
 const RESPONSE_BYTES_MAX: i32 = 50 << 20;
+const WAIT_MS: i32 = 500;
 /// The positions in a batch's header.
 const LAST_OFFSET_DELTA_AT: usize = 23;
 const MAX_TIMESTAMP_AT: usize = 35;
@@ -17,6 +18,8 @@ pub struct Fetcher {
     topic: &'static str,
     /// For each partition: its next offset, and the timestamp of the batch before it.
     positions: Vec<(i64, i64)>,
+    /// How long the broker may wait for records.
+    wait_ms: i32,
     response: Vec<u8>,
 }
 
@@ -25,7 +28,23 @@ impl Fetcher {
     pub fn connect(address: &str, topic: &'static str, partitions: u32) -> Result<Fetcher> {
         let socket = TcpStream::connect(address)?;
         socket.set_nodelay(true)?;
-        Ok(Fetcher { socket, topic, positions: vec![(0, 0); partitions as usize], response: Vec::new() })
+        Ok(Fetcher {
+            socket,
+            topic,
+            positions: vec![(0, 0); partitions as usize],
+            wait_ms: 0,
+            response: Vec::new(),
+        })
+    }
+
+    /// Lets the broker wait for records, as Kafka's consumer does.
+    pub fn waiting(self) -> Fetcher {
+        Fetcher { wait_ms: WAIT_MS, ..self }
+    }
+
+    /// The next offset in the first partition.
+    pub fn offset(&self) -> i64 {
+        self.positions[0].0
     }
 
     /// Fetches once from the partitions that have not reached this timestamp. Returns the bytes of the whole batches.
@@ -53,13 +72,13 @@ impl Fetcher {
         Ok(bytes)
     }
 
-    /// A Fetch of version 4 that does not wait.
+    /// A Fetch of version 4.
     fn request(&self, partitions: &[usize]) -> Vec<u8> {
         let mut out = vec![0; 4];
         // The API, its version, the correlation id, and no client id.
         out.extend([1i16, 4, 0, 0, -1].into_iter().flat_map(i16::to_be_bytes));
         // No replica id, the longest wait, the fewest and the most bytes, and the isolation level.
-        out.extend([-1, 0, 0, RESPONSE_BYTES_MAX].into_iter().flat_map(i32::to_be_bytes));
+        out.extend([-1, self.wait_ms, 1, RESPONSE_BYTES_MAX].into_iter().flat_map(i32::to_be_bytes));
         out.push(0);
 
         out.extend(1i32.to_be_bytes());

@@ -7,12 +7,14 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use clap::ValueEnum;
 
+use super::consumers;
 use super::fetcher::Fetcher;
 use super::servers::Contender;
 use crate::disk::{Latency, Report, worst_second};
 use crate::files::evict;
 use crate::host::processor_s;
 use crate::perf_tools::PerfTools;
+use crate::pressure::Pressure;
 
 const TOPIC: &str = "bulk";
 const PARTITIONS: u32 = 12;
@@ -45,6 +47,8 @@ pub enum Load {
     Cold,
     /// The same partition in the page cache
     Cached,
+    /// 200 consumers wait at the end of one partition, which gets 50 records a second
+    Consumers,
 }
 
 #[derive(Clone, Default)]
@@ -55,11 +59,13 @@ pub struct Sample {
     pub latency: Option<Latency>,
     /// The part of the bytes that did not go through the page cache.
     pub direct_share: Option<f64>,
+    pub pressure: Pressure,
 }
 
 impl Load {
     pub fn measure(self, contender: &Contender<'_>, seconds: f64) -> Result<Sample> {
-        let partitions = if matches!(self, Load::Cold | Load::Cached) { 1 } else { PARTITIONS };
+        let partitions =
+            if matches!(self, Load::Cold | Load::Cached | Load::Consumers) { 1 } else { PARTITIONS };
         contender.with_topic(TOPIC, partitions, || match self {
             Load::Small => saturate(contender, 16, seconds),
             Load::Medium => saturate(contender, 64, seconds),
@@ -67,6 +73,7 @@ impl Load {
             Load::Java => produce_with_java(contender, seconds),
             Load::Lagging => lag_behind(contender, seconds),
             Load::Cold | Load::Cached => self.read_backlog(contender),
+            Load::Consumers => consumers::measure(contender, TOPIC, seconds),
         })
     }
 
@@ -98,14 +105,14 @@ impl Load {
 
 /// The bytes of some work, its time, and the server's processor time.
 #[derive(Default)]
-struct Usage {
+pub struct Usage {
     bytes: u64,
     seconds: f64,
     processor_seconds: f64,
 }
 
 impl Usage {
-    fn add(&mut self, contender: &Contender<'_>, work: impl FnOnce() -> Result<u64>) -> Result<()> {
+    pub fn add(&mut self, contender: &Contender<'_>, work: impl FnOnce() -> Result<u64>) -> Result<()> {
         let pid = contender.server.pid();
         let (began, processor_before_s) = (Instant::now(), processor_s(pid));
         self.bytes += work()?;
@@ -114,7 +121,7 @@ impl Usage {
         Ok(())
     }
 
-    fn sample(&self) -> Sample {
+    pub fn sample(&self) -> Sample {
         let megabytes = self.bytes as f64 / 1e6;
         Sample {
             megabytes_per_second: megabytes / self.seconds,

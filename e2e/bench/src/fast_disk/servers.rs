@@ -10,18 +10,18 @@ use chronik_rig::kafka;
 use chronik_rig::process::{Run, Running, until};
 use chronik_rig::server::Server;
 
-use crate::disk::Selection;
-use crate::files::each_file;
-use crate::{CHRONIK, KAFKA, Testbed, write_back};
+use super::Plan;
+use crate::files::{dir_of, each_file};
+use crate::{CHRONIK, KAFKA, PREVIOUS, Testbed, write_back};
 
 const MEMORY_MIB: u64 = 2048;
 /// A load writes gigabytes, which have to go before the next one.
 const DELETE_AT_ONCE: &str = "log.segment.delete.delay.ms=0";
 const LIMIT: Duration = Duration::from_secs(300);
-/// The load that has Java compile Kafka's code, and how often it runs.
+/// The load of the warm-up. It runs in parts, whose topics are deleted.
 const WARM_UP: &str = "--producers 12 --in-flight 5 --record-bytes 1024 --records-per-batch 16 --warmup 0";
-const KAFKA_WARM_UPS: usize = 9;
-const WARM_UP_SECONDS: f64 = 10.0;
+const PART_SECONDS: f64 = 10.0;
+const CHRONIK_WARM_UP_SECONDS: f64 = 2.0;
 
 pub struct Contender<'a> {
     pub name: &'static str,
@@ -34,29 +34,29 @@ pub struct Contender<'a> {
 
 impl<'a> Contender<'a> {
     /// The last one is the peer of the others.
-    pub fn start_all(bed: &'a Testbed<'a>, selection: &Selection<'_>, cgroup: &Cgroup) -> Result<Vec<Self>> {
-        let mut chroniks = vec![
-            (CHRONIK, bed.program, None),
-            ("without io_uring", bed.program, Some("chronik.wal.engine=disabled")),
-        ];
-        chroniks.extend(selection.previous.map(|program| ("previous", program, None)));
+    pub fn start_all(bed: &'a Testbed<'a>, plan: &Plan<'_>, cgroup: &Cgroup) -> Result<Vec<Self>> {
+        let mut chroniks = vec![(CHRONIK, bed.program, None)];
+        if plan.without_io_uring {
+            chroniks.push(("without io_uring", bed.program, Some("chronik.wal.engine=disabled")));
+        }
+        chroniks.extend(plan.previous.map(|program| (PREVIOUS, program, None)));
 
         let mut all = Vec::new();
         for (name, program, setting) in chroniks {
-            let dir = bed.dir.join(name.replace(' ', "-"));
+            let dir = dir_of(bed.dir, name);
             fs::create_dir_all(&dir)?;
             let launcher = cgroup.launcher(&dir, program, MEMORY_MIB)?;
             let mut settings = bed.settings.to_vec();
             settings.extend([DELETE_AT_ONCE].into_iter().chain(setting).map(String::from));
-            all.push(Contender::warm(name, Server::chronik(&launcher, &dir, &settings)?, dir, bed, 1, 2.0)?);
+            let server = Server::chronik(&launcher, &dir, &settings)?;
+            all.push(Contender::warm(name, server, dir, bed, CHRONIK_WARM_UP_SECONDS)?);
         }
 
-        if selection.with_kafka {
+        if plan.with_kafka {
             let dir = bed.dir.join(KAFKA);
             let server = kafka::start(bed.jars()?, &dir, &[DELETE_AT_ONCE.to_owned()])?;
             cgroup.limit(server.pid(), MEMORY_MIB)?;
-            let seconds = selection.seconds.map_or(WARM_UP_SECONDS, |seconds| seconds.min(WARM_UP_SECONDS));
-            all.push(Contender::warm(KAFKA, server, dir, bed, KAFKA_WARM_UPS, seconds)?);
+            all.push(Contender::warm(KAFKA, server, dir, bed, bed.warm_up_seconds)?);
         }
         Ok(all)
     }
@@ -66,16 +66,15 @@ impl<'a> Contender<'a> {
         mut server: Server,
         dir: PathBuf,
         bed: &'a Testbed<'a>,
-        runs: usize,
         seconds: f64,
     ) -> Result<Self> {
         eprintln!("warming up {name}");
         server.wait_ready().context(name)?;
         let mut contender = Contender { name, _quiet_clients: Vec::new(), server, dir, bed };
-        for _ in 0..runs {
-            contender.with_topic("warm-up", 12, || {
-                contender.command(&format!("bench --topic warm-up {WARM_UP} --duration {seconds}")).output()
-            })?;
+        let parts = (seconds / PART_SECONDS).ceil();
+        let load = format!("bench --topic warm-up {WARM_UP} --duration {}", seconds / parts);
+        for _ in 0..parts as usize {
+            contender.with_topic("warm-up", 12, || contender.command(&load).output())?;
         }
 
         contender.command("topics create quiet --partitions 1").output()?;

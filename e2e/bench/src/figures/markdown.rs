@@ -3,27 +3,21 @@
 use super::notes;
 use super::origin::Origin;
 use super::table::{Line, Table};
-use crate::KAFKA;
 use crate::table::grouped;
+use crate::{KAFKA, PREVIOUS};
 
 /// The width to which the manual's prose is wrapped.
 const WIDTH: usize = 120;
 
-/// How the figures in which Kafka is ahead are printed.
-#[derive(Clone, Copy, PartialEq)]
-pub enum Losses {
-    Bold,
-    Plain,
-}
-
 /// A table with all its lines and notes.
 pub fn with_notes(table: &Table) -> String {
     let notes = [table.remarks.as_slice(), &[notes::conditions(table)]].concat().join(" ");
-    format!("{}\n{}", grid(table, &table.lines.iter().collect::<Vec<_>>(), Losses::Bold), wrapped(&notes))
+    format!("{}\n{}", grid(table), wrapped(&notes))
 }
 
-/// Some lines of a table. Columns that would say nothing are left out.
-pub fn grid(table: &Table, lines: &[&Line], losses: Losses) -> String {
+/// Columns that would say nothing are left out.
+fn grid(table: &Table) -> String {
+    let lines = &table.lines;
     let has_loads = lines.iter().any(|line| !line.load.is_empty());
     let has_servers = lines.iter().any(|line| line.server != lines[0].server);
     let has_figures = |column: &usize| lines.iter().any(|line| line.figure(*column).is_some());
@@ -52,25 +46,25 @@ pub fn grid(table: &Table, lines: &[&Line], losses: Losses) -> String {
             *name += &format!(" {}", notes::SATURATION_MARK);
         }
 
-        cells.extend(columns.iter().map(|&column| cell(table, line, column, losses)));
+        cells.extend(columns.iter().map(|&column| cell(table, line, column)));
         text += &row(&cells);
     }
     text
 }
 
-fn row(cells: &[String]) -> String {
+pub fn row(cells: &[String]) -> String {
     format!("| {} |\n", cells.join(" | "))
 }
 
 /// A figure with its ratio to Kafka's. For Chronik, it has `≈` if the difference may be noise.
-fn cell(table: &Table, line: &Line, column: usize, losses: Losses) -> String {
+fn cell(table: &Table, line: &Line, column: usize) -> String {
     let Some(figure) = line.figure(column).map(number) else { return "-".to_owned() };
     let Some(comparison) = table.compare(line, column) else { return figure };
 
     let digits = if comparison.ratio < 0.1 { 3 } else { 2 };
     let noise = if comparison.is_noise && !line.is_kafka() { "≈" } else { "" };
     let is_loss = comparison.is_kafka_ahead && !line.is_kafka();
-    let bold = if is_loss && losses == Losses::Bold { "**" } else { "" };
+    let bold = if is_loss { "**" } else { "" };
     format!("{bold}{figure} ({noise}{:.digits$}×){bold}", comparison.ratio)
 }
 
@@ -92,10 +86,15 @@ pub fn origin(origin: &Origin, flushes_us: &[f64]) -> String {
     let flush_ms = |pick: fn(f64, f64) -> f64| {
         flushes_us.iter().copied().reduce(pick).map_or("-".to_owned(), |us| number(us / 1e3))
     };
+    let previous = origin
+        .previous
+        .as_ref()
+        .map(|commit| format!("the previous release, commit `{commit}`, build profile `dist`"));
     let facts = [
         ("Chronik", origin.program() + profile),
+        (PREVIOUS, previous.unwrap_or("not measured".to_owned())),
         ("Apache Kafka", origin.kafka.clone()),
-        ("processors", format!("{} × {}", machine.cpus, machine.cpu)),
+        ("CPUs", format!("{} × {}", machine.cpus, machine.cpu)),
         ("memory", format!("{} GiB", number(machine.memory_mib as f64 / 1024.0))),
         ("kernel", format!("Linux {}", machine.kernel)),
         ("disk", format!("{} on `{}`, cache: {}", machine.file_system, machine.disk, machine.write_cache)),

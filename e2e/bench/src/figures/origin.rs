@@ -17,6 +17,8 @@ pub struct Origin {
     /// Whether the program was built from the checkout, and not given.
     pub is_built: bool,
     pub is_quick: bool,
+    /// The commit of the previous release, if it is measured.
+    pub previous: Option<String>,
     /// Kafka's version.
     pub kafka: String,
     pub machine: Machine,

@@ -10,13 +10,14 @@ use chronik_rig::workspace::target_dir;
 use super::origin::Origin;
 use super::sections::Section;
 use super::store::{Finished, Store};
-use super::{headline, markdown};
+use super::{bars, headline, markdown};
 
 const README: &str = "README.md";
 const BENCHMARKS: &str = "docs/reference/benchmarks.md";
 const PLOT: &str = "docs/reference/latency.svg";
+const BARS: &str = "docs/reference/headline.svg";
 /// All files of the manual that are written, below the root of the workspace.
-pub const WRITTEN: [&str; 3] = [README, BENCHMARKS, PLOT];
+pub const WRITTEN: [&str; 4] = [README, BENCHMARKS, PLOT, BARS];
 
 const END: &str = "<!-- end -->";
 
@@ -58,7 +59,7 @@ impl Pages {
         Ok(Pages { trial: Some(output), ..Pages::of_manual(root)? })
     }
 
-    /// Writes the pages and the plot. The manual is written only when all sections are finished, because a missing one
+    /// Writes the pages and the charts. The manual is written only when all sections are finished, because a missing one
     /// would keep the figures of another run.
     pub fn write(&self, store: &Store) -> Result<()> {
         let sections = store.finished()?;
@@ -73,6 +74,7 @@ impl Pages {
         fs::create_dir_all(output.join("docs/reference"))?;
         fs::write(output.join(README), texts.readme)?;
         fs::write(output.join(BENCHMARKS), texts.benchmarks)?;
+        fs::write(output.join(BARS), bars::draw(&headline::all(&sections))?)?;
         if sections.contains_key(&Section::TailLatency) {
             fs::copy(store.plot(), output.join(PLOT)).context("cannot copy the plot")?;
         }

@@ -1,6 +1,7 @@
 //! The sections of the page. Each runs a benchmark with the sizes that the page describes, and makes tables of it.
 
 mod clients;
+mod fast_disk;
 mod footprint;
 mod limited_disk;
 mod producers;
@@ -8,7 +9,7 @@ mod tail_latency;
 mod write_path;
 
 use std::fmt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use anyhow::Result;
 use clap::ValueEnum;
@@ -17,14 +18,18 @@ use super::table::Table;
 use crate::Testbed;
 use crate::rounds::Rounds;
 
+const DEFAULT_BATCHES: &str = "batches of 16 KiB";
+
 /// The loads and columns that the README takes from the tables.
 pub const MANY_PRODUCERS: &str = "128 producers";
 pub const ONE_PRODUCER: &str = "one producer";
-pub const DEFAULT_BATCHES: &str = "batches of 16 KiB";
-pub const SATURATING_BATCHES: &str = "batches of 256 KiB, 6 partitions";
-pub const MANY_PARTITIONS: &str = "batches of 16 KiB, 1,000 partitions";
+pub const BULK_LOAD: &str = "batches of 256 KiB";
+pub const CACHED_BACKLOG: &str = "a backlog in the page cache";
+pub const MANY_CONSUMERS: &str = "200 consumers";
 pub const BESIDE_BACKFILL: &str = "beside a backfill";
-pub const DISK_SHARE: &str = "share of disk bandwidth";
+pub const MEGABYTES: &str = "MB/s";
+pub const CPU_PER_MEGABYTE: &str = "CPU us per MB";
+pub const CPU_SHARE: &str = "% of a CPU";
 pub const RATE: &str = "records/s";
 pub const P50: &str = "p50 ms";
 pub const P99: &str = "p99 ms";
@@ -38,6 +43,7 @@ pub enum Section {
     ThreeBrokers,
     TailLatency,
     WritePath,
+    FastDisk,
     LimitedDisk,
     Throughput,
     Compression,
@@ -52,8 +58,10 @@ pub struct Workplace<'a> {
     /// The root directory of the workspace.
     pub root: &'a Path,
     pub(crate) bed: Testbed<'a>,
+    /// The program of the previous release, which runs beside the loads of the README.
+    pub previous: Option<&'a Path>,
     /// The file for the plot.
-    pub plot: PathBuf,
+    pub plot: &'a Path,
     pub quick: bool,
 }
 
@@ -70,6 +78,7 @@ impl Section {
             Section::ThreeBrokers => producers::three_brokers(place),
             Section::TailLatency => tail_latency::measure(place),
             Section::WritePath => write_path::measure(place),
+            Section::FastDisk => fast_disk::measure(place),
             Section::LimitedDisk => limited_disk::measure(place),
             Section::Throughput => clients::throughput(place),
             Section::Compression => clients::compression(place),

@@ -4,10 +4,11 @@ use std::path::{Path, PathBuf};
 
 use chronik_rig::process::Run;
 
+use super::headline;
 use super::markdown::with_notes;
 use super::origin::{Checkout, Origin};
 use super::pages::{Pages, WRITTEN, fill};
-use super::sections::{MANY_PRODUCERS, P99, RATE, Section};
+use super::sections::{CPU_SHARE, MANY_CONSUMERS, MANY_PRODUCERS, P99, RATE, Section};
 use super::store::{Finished, Store};
 use super::table::{Better, Line, Reading, Table};
 use crate::pressure::Pressure;
@@ -59,7 +60,7 @@ fn copy_of_the_manual() -> tempfile::TempDir {
     root
 }
 
-fn written(root: &Path) -> [String; 3] {
+fn written(root: &Path) -> [String; 4] {
     WRITTEN.map(|path| fs::read_to_string(root.join(path)).unwrap())
 }
 
@@ -133,8 +134,30 @@ fn both_pages_name_the_commit_and_the_processor() {
     for text in [&texts.readme, &texts.benchmarks] {
         assert!(text.contains("`abc123`") && text.contains("Z80"), "{text}");
     }
-    assert!(texts.readme.contains("| one broker, 128 producers † | 2,000 (2.00×) | 3.00 (≈1.50×) |"));
+    let row = "| 128 producers of small records † | records/s | 2,000 | 1,000 | 2.0× better | 3.00 / 2.00 |";
+    assert!(texts.readme.contains(row), "{}", texts.readme);
     assert_eq!(texts.benchmarks.matches("Not measured.").count(), Section::all().len() - 1);
+}
+
+#[test]
+fn a_verdict_says_who_is_ahead_whether_more_or_less_is_better() {
+    let verdict = |section: Section, load: &str, reading: Reading<f64>, [chronik, kafka]: [&[f64]; 2]| {
+        let lines = vec![
+            Line::new(load, "Chronik", &[reading], chronik),
+            Line::new(load, "Kafka", &[reading], kafka),
+        ];
+        let finished = Finished { flush_us: 1.0, tables: vec![Table { lines, ..Table::new(&[reading]) }] };
+        headline::all(&BTreeMap::from([(section, finished)]))[0].verdict()
+    };
+    let of_rate =
+        |rounds| verdict(Section::OneBroker, MANY_PRODUCERS, (RATE, Better::Higher, |it| Some(*it)), rounds);
+    let of_cpu = |rounds| {
+        verdict(Section::FastDisk, MANY_CONSUMERS, (CPU_SHARE, Better::Lower, |it| Some(*it)), rounds)
+    };
+
+    assert_eq!([of_rate([&[30.0], &[10.0]]), of_rate([&[10.0], &[25.0]])], ["3.0× better", "2.5× worse"]);
+    assert_eq!([of_cpu([&[10.0], &[30.0]]), of_cpu([&[25.0], &[10.0]])], ["3.0× better", "2.5× worse"]);
+    assert_eq!(of_rate([&[9.0, 20.0], &[10.0, 11.0]]), "about equal");
 }
 
 #[test]
@@ -175,7 +198,8 @@ fn the_manual_is_written_only_with_all_sections_and_never_by_a_trial() {
     assert_eq!(written(root), before);
 
     Pages::of_manual(root).unwrap().write(&store).unwrap();
-    assert!(written(root).iter().all(|text| text.contains("abc123")));
+    let [pages_and_plot @ .., bars] = written(root);
+    assert!(pages_and_plot.iter().all(|text| text.contains("abc123")) && bars.contains("2.0× better"));
     assert_eq!(written(root), written(output.path()));
 }
 

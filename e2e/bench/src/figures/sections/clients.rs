@@ -51,8 +51,7 @@ pub fn throughput(place: &Workplace<'_>) -> Result<Vec<Table>> {
 pub fn compression(place: &Workplace<'_>) -> Result<Vec<Table>> {
     const READINGS: [Reading<f64>; 1] = [("CPU ms per MiB", Lower, |us_per_mib| Some(us_per_mib / 1e3))];
 
-    // After one round, Kafka is still becoming faster.
-    let rounds = place.rounds(Rounds { warm_up: 2, counted: 3 });
+    let rounds = place.rounds(Rounds::after_warm_up(3));
     let mut table = Table::new(&READINGS);
     for row in cost::measure_codecs(&place.bed, rounds, place.size(192, 4))? {
         let load = row.codec.filter(|codec| *codec != "none").unwrap_or("uncompressed");

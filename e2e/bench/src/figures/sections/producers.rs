@@ -10,14 +10,24 @@ use crate::results::Results;
 use crate::rows::{Load, Measured, ROWS, Row, Sample, Target};
 use crate::table::grouped;
 use crate::turns::Turns;
-use crate::{CHRONIK, KAFKA};
+use crate::{CHRONIK, KAFKA, PREVIOUS};
 
 /// The keys of the rows in each section.
-const ONE_BROKER: [&str; 6] = ["adaptive", "kafka", "kafka-flush", "lone", "lone-kafka", "lone-kafka-flush"];
-const THREE_BROKERS: [&str; 12] = [
+const ONE_BROKER: [&str; 8] = [
+    "adaptive",
+    "previous",
+    "kafka",
+    "kafka-flush",
+    "lone",
+    "lone-previous",
+    "lone-kafka",
+    "lone-kafka-flush",
+];
+const THREE_BROKERS: [&str; 13] = [
     "cluster",
     "cluster-quorum",
     "cluster-replicated",
+    "cluster-previous",
     "cluster-kafka",
     "cluster-lone",
     "cluster-lone-quorum",
@@ -51,14 +61,14 @@ pub(super) const READINGS: [Reading<Sample>; 5] = [
 ];
 
 pub fn one_broker(place: &Workplace<'_>) -> Result<Vec<Table>> {
-    let results = measure(place, &ONE_BROKER, &Runs { rounds: 15, tool_rounds: 0, warmup: 1.0 })?;
+    let results = measure(place, &ONE_BROKER, &Runs { rounds: 12, tool_rounds: 0, warmup: 1.0 })?;
     Ok(vec![table(&results.rows, &READINGS[..4])?])
 }
 
 pub fn three_brokers(place: &Workplace<'_>) -> Result<Vec<Table>> {
     // Each run has a new topic, which Kafka's followers may take over a second to begin fetching.
-    let results = measure(place, &THREE_BROKERS, &Runs { rounds: 12, tool_rounds: 5, warmup: 2.0 })?;
-    let (small_requests, with_tools) = results.rows.split_at(8);
+    let results = measure(place, &THREE_BROKERS, &Runs { rounds: 9, tool_rounds: 5, warmup: 2.0 })?;
+    let (small_requests, with_tools) = results.rows.split_at(results.rows.len() - 4);
     Ok(vec![table(small_requests, &READINGS)?, table(with_tools, &READINGS)?])
 }
 
@@ -81,10 +91,11 @@ pub fn security(place: &Workplace<'_>) -> Result<Vec<Table>> {
 }
 
 fn measure(place: &Workplace<'_>, keys: &[&str], runs: &Runs) -> Result<Results> {
-    let rows: Vec<&'static Row> = keys.iter().map(|key| row(key)).collect::<Result<_>>()?;
+    let mut rows: Vec<&'static Row> = keys.iter().map(|key| row(key)).collect::<Result<_>>()?;
+    rows.retain(|row| place.previous.is_some() || !matches!(row.target, Target::Previous(_)));
     let turns = Turns {
         rows: &rows,
-        previous: None,
+        previous: place.previous,
         rounds: place.size(runs.rounds, 1),
         tool_rounds: place.size(runs.tool_rounds, 1),
         size: Size { warmup: runs.warmup, duration: place.size(2.0, 1.5), mib: place.size(256, 8) },
@@ -146,7 +157,8 @@ fn server_name(target: Target) -> String {
         Target::Chronik(ack) => format!("{CHRONIK}, {ack}"),
         Target::Kafka(false) => KAFKA.to_owned(),
         Target::Kafka(true) => format!("{KAFKA}, flushing"),
-        Target::Previous(_) | Target::Floor => format!("{target:?}"),
+        Target::Previous(_) => PREVIOUS.to_owned(),
+        Target::Floor => "floor".to_owned(),
     }
 }
 

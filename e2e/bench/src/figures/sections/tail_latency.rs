@@ -23,7 +23,6 @@ pub fn measure(place: &Workplace<'_>) -> Result<Vec<Table>> {
         rounds: place.size(3, 1),
         seconds: place.size(12.0, 1.0),
         warmup: place.size(2.0, 0.5),
-        kafka_warmup: place.size(120.0, 2.0),
     };
     let runs = comparison.even()?;
 
@@ -47,7 +46,7 @@ pub fn measure(place: &Workplace<'_>) -> Result<Vec<Table>> {
         plotted.push(middle);
     }
 
-    plot::draw(&plotted, &place.plot)?;
+    plot::draw(&plotted, place.plot)?;
     Ok(vec![table])
 }
 

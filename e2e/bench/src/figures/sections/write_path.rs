@@ -11,6 +11,7 @@ use super::Workplace;
 use super::producers::{READINGS, load_name};
 use crate::figures::table::Better::Lower;
 use crate::figures::table::{Line, Reading, Table};
+use crate::files::dir_of;
 use crate::load::{Setup, Size};
 use crate::pressure::{self, Pressure};
 use crate::rounds::Rounds;
@@ -79,7 +80,7 @@ fn start(place: &Workplace<'_>, variant: &Variant) -> Result<Vec<Server>> {
     if variant.name == KAFKA {
         return Ok(Vec::new());
     }
-    let dir = place.bed.dir.join(variant.name.replace(", ", "-").replace(' ', "-"));
+    let dir = dir_of(place.bed.dir, variant.name);
     let settings: Vec<String> = variant.settings.iter().map(ToString::to_string).collect();
     chronik_cluster(place.bed.program, &dir, &settings, 1).context(variant.name)
 }
