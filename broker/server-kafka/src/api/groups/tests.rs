@@ -2,6 +2,7 @@
 //! a coordinator.
 
 mod consumer;
+mod large;
 mod streams;
 
 use bytes::{BufMut, BytesMut};

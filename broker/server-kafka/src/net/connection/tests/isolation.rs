@@ -184,19 +184,31 @@ async fn slow_readers_leave_memory_for_a_fast_one() {
     let topic = FetchTopic::default().with_topic(name().into()).with_partitions(partitions);
     let request = FetchRequest::default().with_max_wait_ms(i32::MAX).with_topics(vec![topic]);
 
-    let mut slow = Vec::new();
-    for _ in 0..SLOW_CLIENTS {
-        let conn = ConnectionInfo::new(fixture.conn.peer, fixture.conn.listener.clone());
-        conn.read_pace.sent(LARGE_BYTES, Duration::from_secs(5));
-        let mut client = Client::on(Arc::new(conn), &fixture, &budget).await;
+    let become_slow = async |_| {
+        let conn = Arc::new(ConnectionInfo::new(fixture.conn.peer, fixture.conn.listener.clone()));
+        let mut client = Client::on(conn.clone(), &fixture, &budget).await;
         client.send(12, &request).await;
-        slow.push(client);
+        client.stream.peek(&mut [0]).await.unwrap();
+        // This is what makes it slow.
+        tokio::time::sleep(Duration::from_millis(600)).await;
+        assert_eq!(client.answered().await, Some(0));
+        until(|| conn.read_pace.is_slow()).await;
+        client
+    };
+    let mut slow = futures::future::join_all((0..SLOW_CLIENTS).map(become_slow)).await;
+    for client in &mut slow {
+        client.send(12, &request).await;
     }
     until(|| fixture.broker.fetch_memory.is_exhausted()).await;
 
+    // The slow ones read nothing meanwhile.
     let mut fast = Client::sharing(&fixture, &budget).await;
-    fast.send(12, &request).await;
-    assert!(fast.stream.read_i32().await.unwrap() as usize > LARGE_BYTES);
+    for _ in 0..40 {
+        fast.send(12, &request).await;
+        let size = fast.stream.read_i32().await.unwrap() as usize;
+        assert!(size > LARGE_BYTES);
+        fast.stream.read_exact(&mut vec![0; size]).await.unwrap();
+    }
     assert!(fixture.broker.fetch_memory.used() <= (4 << 20) + LARGE_BYTES);
 }
 
