@@ -38,3 +38,50 @@ pub enum QuorumResponse {
     Snapshot(InstallSnapshotResponse<NodeId>),
     MayElect(bool),
 }
+
+#[cfg(test)]
+mod tests {
+    use serde::de::DeserializeOwned;
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    fn assert_is_read_and_written<T: Serialize + DeserializeOwned>(message: Value) {
+        let read: T = serde_json::from_value(message.clone()).unwrap();
+        assert_eq!(serde_json::to_value(read).unwrap(), message);
+    }
+
+    /// Parts of these messages are openraft's types, which a new version of it may encode differently.
+    #[test]
+    fn messages_are_encoded_as_in_peer_protocol_1() {
+        let leader = json!({"term": 3, "node_id": 1});
+        let vote = json!({"leader_id": leader, "committed": true});
+        let id = json!({"leader_id": leader, "index": 7});
+        let disk = json!({"disk_uuid": chronik_base_protocol::ids::DiskUuid::default()});
+        let membership = json!({"configs": [[1], [1, 2]], "nodes": {"1": disk, "2": disk}});
+        let records = json!([{"Cluster": {"cluster_id": "c"}}]);
+        let payloads = [json!("Blank"), json!({"Normal": records}), json!({"Membership": membership})];
+        let entries = payloads.map(|payload| json!({"log_id": id, "payload": payload}));
+        let last_membership = json!({"log_id": id, "membership": membership});
+        let meta = json!({"last_log_id": id, "last_membership": last_membership, "snapshot_id": "3-7"});
+
+        for request in [
+            json!({"Append": {"vote": vote, "prev_log_id": id, "entries": entries, "leader_commit": id}}),
+            json!({"Vote": {"vote": vote, "last_log_id": id}}),
+            json!({"MayElect": {"from": 1, "last_log_id": id}}),
+        ] {
+            assert_is_read_and_written::<QuorumRequest>(request);
+        }
+        assert_is_read_and_written::<SnapshotMeta>(meta);
+        for response in [
+            json!({"Append": "Success"}),
+            json!({"Append": "Conflict"}),
+            json!({"Append": {"HigherVote": vote}}),
+            json!({"Vote": {"vote": vote, "vote_granted": true, "last_log_id": id}}),
+            json!({"Snapshot": {"vote": vote}}),
+            json!({"MayElect": true}),
+        ] {
+            assert_is_read_and_written::<QuorumResponse>(response);
+        }
+    }
+}
