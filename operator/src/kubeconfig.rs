@@ -96,7 +96,7 @@ fn proxy_for(server: &Uri, variable: impl Fn(&str) -> Option<String>) -> Option<
         .map(|entry| if entry.starts_with("*.") { &entry[1..] } else { entry.trim_matches(['[', ']']) })
         .filter(|entry| !entry.strip_prefix('.').is_some_and(|domain| domain.eq_ignore_ascii_case(host)))
         .collect();
-    let matcher = Matcher::builder().all("http://proxy").no(entries.join(",")).build();
+    let matcher = Matcher::builder().all("http://proxy").no(entries.join(",")).build_lossy();
     matcher.intercept(server).map(|_| proxy)
 }
 

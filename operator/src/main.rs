@@ -5,7 +5,7 @@
 #![recursion_limit = "256"]
 // For readable functions: see CONTRIBUTING.md.
 #![cfg_attr(not(test), warn(clippy::too_many_lines, clippy::fn_params_excessive_bools, clippy::match_bool))]
-#![cfg_attr(not(test), warn(clippy::needless_for_each, clippy::from_iter_instead_of_collect))]
+#![cfg_attr(not(test), warn(clippy::needless_for_each))]
 
 use std::future::Future;
 use std::net::{IpAddr, SocketAddr};

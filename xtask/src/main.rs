@@ -29,6 +29,8 @@ use std::process::ExitCode;
 use anyhow::{Context, Result};
 use chronik_bench::{self as bench, coordinators, cost, endurance, figures, partitions, throughput};
 use chronik_clients::{self as clients, monitoring};
+#[cfg(test)]
+use chronik_deps as _;
 use chronik_differential_runner::{compare, differential, link, mirror};
 use chronik_rig::workspace::{cargo, target_dir};
 use clap::Parser;

@@ -31,10 +31,16 @@ impl From<reqwest::Error> for HttpError {
 /// A client for third-party servers. Uses the proxy of the environment, and follows redirects. Without `tls`, it trusts
 /// no server.
 pub fn external(tls: Option<&Tls>) -> ClientBuilder {
-    let trusting_nobody =
-        || ClientConfig::builder().with_root_certificates(RootCertStore::empty()).with_no_client_auth();
     let config = tls.and_then(Tls::client_config).map_or_else(trusting_nobody, |config| (*config).clone());
     Client::builder().tls_backend_preconfigured(config).user_agent("chronik").referer(false)
+}
+
+fn trusting_nobody() -> ClientConfig {
+    ClientConfig::builder_with_provider(rustls::crypto::aws_lc_rs::default_provider().into())
+        .with_safe_default_protocol_versions()
+        .expect("the default provider supports the default versions")
+        .with_root_certificates(RootCertStore::empty())
+        .with_no_client_auth()
 }
 
 /// A client for the admin servers of brokers. It uses no proxy and follows no redirect, so that the token goes nowhere else.

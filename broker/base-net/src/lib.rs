@@ -2,7 +2,7 @@
 
 // For readable functions: see CONTRIBUTING.md.
 #![cfg_attr(not(test), warn(clippy::too_many_lines, clippy::fn_params_excessive_bools, clippy::match_bool))]
-#![cfg_attr(not(test), warn(clippy::needless_for_each, clippy::from_iter_instead_of_collect))]
+#![cfg_attr(not(test), warn(clippy::needless_for_each))]
 
 pub mod http;
 pub mod http_client;

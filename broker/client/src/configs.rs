@@ -159,7 +159,7 @@ impl Client {
         let requested = DescribeConfigsResource::default()
             .with_resource_type(kind)
             .with_resource_name(name)
-            .with_configuration_keys(Some(keys).filter(|_| !names.is_empty()));
+            .with_configuration_keys((!names.is_empty()).then_some(keys));
 
         let with_details = detail == Detail::Full;
         let offered = self.offered(ApiKey::DescribeConfigs).await?;

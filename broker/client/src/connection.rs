@@ -473,8 +473,9 @@ fn api_versions(body: &[u8]) -> Option<(i16, Vec<(i16, VersionRange)>)> {
     let count = usize::try_from(i32::from_be_bytes(*count)).ok()?;
     let rest = rest.get(..count.checked_mul(6)?)?;
     let i16_at = |chunk: &[u8], at: usize| i16::from_be_bytes([chunk[at], chunk[at + 1]]);
-    let offered = rest
-        .chunks_exact(6)
+    let (apis, _) = rest.as_chunks::<6>();
+    let offered = apis
+        .iter()
         .map(|api| (i16_at(api, 0), VersionRange { min: i16_at(api, 2), max: i16_at(api, 4) }))
         .collect();
     Some((code, offered))

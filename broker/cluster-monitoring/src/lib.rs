@@ -6,7 +6,7 @@
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 // For readable functions: see CONTRIBUTING.md.
 #![cfg_attr(not(test), warn(clippy::too_many_lines, clippy::fn_params_excessive_bools, clippy::match_bool))]
-#![cfg_attr(not(test), warn(clippy::needless_for_each, clippy::from_iter_instead_of_collect))]
+#![cfg_attr(not(test), warn(clippy::needless_for_each))]
 
 pub mod health;
 pub mod metrics;

@@ -291,7 +291,7 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
         let bytes = write(self.dir.clone(), self.meta.clone(), bytes, OnFullDisk::Wait).await?;
         keep_newer(&self.current, &self.saved, &self.meta, &bytes);
         let covered = |unsaved: u64| Some(unsaved.saturating_sub(self.records_covered));
-        let _ = self.shared.unsaved_records.fetch_update(Ordering::Relaxed, Ordering::Relaxed, covered);
+        let _ = self.shared.unsaved_records.try_update(Ordering::Relaxed, Ordering::Relaxed, covered);
         Ok(Snapshot { meta: self.meta.clone(), snapshot: Box::new(Cursor::new(bytes)) })
     }
 }

@@ -65,13 +65,13 @@ fn names_only_a_zone(text: &str) -> bool {
 
 fn date(text: &str) -> Option<i64> {
     let without_offset =
-        || text.parse::<DateTime>().ok()?.to_zoned(TimeZone::UTC).ok().map(|time| time.timestamp());
+        || text.parse::<DateTime>().ok()?.to_zoned_datetime(TimeZone::UTC).ok().map(|time| time.timestamp());
     Some(text.parse::<Timestamp>().ok().or_else(without_offset)?.as_millisecond())
 }
 
 /// The time at the end of a negative span that begins now.
 fn before_now(span: Span) -> Option<i64> {
-    let time = Timestamp::now().to_zoned(TimeZone::UTC).checked_add(span).ok()?;
+    let time = Timestamp::now().to_zoned_datetime(TimeZone::UTC).checked_add(span).ok()?;
     Some(time.timestamp().as_millisecond())
 }
 

@@ -116,7 +116,7 @@ fn codecs() -> impl TypedValueParser<Value = Codec> {
 }
 
 /// Replaces `\t` and `\x1f` by these characters, since they are hard to type in a shell. Anything else stays as it is.
-fn unescape(text: &str) -> Result<String, std::convert::Infallible> {
+fn unescape(text: &str) -> Result<String, !> {
     let mut out = String::with_capacity(text.len());
     let mut rest = text;
     while let Some(at) = rest.find('\\') {
@@ -487,13 +487,12 @@ fn partition_of(key: &[u8], partitions: usize) -> usize {
 fn murmur2(data: &[u8]) -> u32 {
     const M: u32 = 0x5bd1_e995;
     let mut hash = 0x9747_b28c ^ data.len() as u32;
-    let mut words = data.chunks_exact(4);
-    for word in &mut words {
-        let mut k = word.iter().rev().fold(0, |k, byte| k << 8 | u32::from(*byte)).wrapping_mul(M);
+    let (words, rest) = data.as_chunks();
+    for word in words {
+        let mut k = u32::from_le_bytes(*word).wrapping_mul(M);
         k ^= k >> 24;
         hash = hash.wrapping_mul(M) ^ k.wrapping_mul(M);
     }
-    let rest = words.remainder();
     if !rest.is_empty() {
         hash ^= rest.iter().rev().fold(0, |k, byte| k << 8 | u32::from(*byte));
         hash = hash.wrapping_mul(M);

@@ -1,6 +1,5 @@
 //! A request fails when it makes no progress, however long it takes. When uploads stall, fewer of them run at once.
 
-use std::convert::Infallible;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -121,7 +120,7 @@ impl Transport {
         let pieces = parts.into_iter().flat_map(|mut part| {
             std::iter::from_fn(move || (!part.is_empty()).then(|| part.split_to(part.len().min(PIECE_BYTES))))
         });
-        let body = stream::iter(pieces.inspect(move |_| _ = progress.advance()).map(Ok::<_, Infallible>));
+        let body = stream::iter(pieces.inspect(move |_| _ = progress.advance()).map(Ok::<_, !>));
 
         let (head, _) = request.into_parts();
         let request = self.0.request(head.method, head.uri.to_string()).headers(head.headers);

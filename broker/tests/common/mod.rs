@@ -64,7 +64,7 @@ fn start_at(
         data = dir.join("data").display(),
     );
     std::fs::write(&config, text)?;
-    let id = Some(("CHRONIK_BROKER_ID", "3")).filter(|_| !more.contains("broker.id"));
+    let id = (!more.contains("broker.id")).then_some(("CHRONIK_BROKER_ID", "3"));
     let clock = Some(dir.join(CLOCK)).filter(|clock| clock.exists());
     anyhow::ensure!(
         clock.is_none() || cfg!(debug_assertions),

@@ -92,9 +92,9 @@ impl<'t, 'a> Flow<'t, 'a> {
         for line in lines {
             let Some(pairs) = line.strip_prefix("committed ") else { continue };
             let numbers: Vec<u32> = pairs.split(' ').filter_map(|number| number.parse().ok()).collect();
-            for pair in numbers.chunks_exact(2) {
-                if let Some(offset) = self.committed.get_mut(pair[0] as usize) {
-                    *offset = pair[1].max(*offset);
+            for &[partition, committed] in numbers.as_chunks().0 {
+                if let Some(offset) = self.committed.get_mut(partition as usize) {
+                    *offset = committed.max(*offset);
                 }
             }
             self.transactions += 1;

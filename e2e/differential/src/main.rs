@@ -19,6 +19,8 @@ mod wire;
 use std::path::PathBuf;
 
 use anyhow::{Context, Result, ensure};
+#[cfg(test)]
+use chronik_deps as _;
 use clap::Parser;
 
 use crate::cases::Part;

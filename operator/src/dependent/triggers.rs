@@ -6,7 +6,6 @@
 //! has one backoff for all of its watches, so the queue is built here and passed to `kube::runtime::applier`.
 
 use std::collections::HashMap;
-use std::convert::Infallible;
 use std::hash::Hash;
 use std::sync::Arc;
 
@@ -35,7 +34,7 @@ pub fn queue<K: Dependent>(
     ctx: &Arc<Context>,
     namespace: Option<&str>,
     writer: Writer<K>,
-) -> BoxStream<'static, Result<ObjectRef<K>, Infallible>> {
+) -> BoxStream<'static, Result<ObjectRef<K>, !>> {
     let store = writer.as_reader();
     let own = reflector(writer, decode::watch_own(ctx, namespace, store.clone())).default_backoff();
     let clusters = decode::watch(ctx, namespace).default_backoff();

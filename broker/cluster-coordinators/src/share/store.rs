@@ -1,7 +1,6 @@
 //! The share coordinator, and the routing of requests to the broker that has a group's state.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::convert::Infallible;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -54,7 +53,7 @@ impl StateStore {
         logs: Arc<dyn Logs>,
         metrics: LoadMetrics,
     ) -> Arc<StateStore> {
-        let effects = Arc::new(|_, effect: Infallible| match effect {});
+        let effects = Arc::new(|_, effect: !| match effect {});
         let coordinator = Coordinator::start(Setup {
             broker_id,
             metadata: metadata.clone(),
@@ -202,7 +201,7 @@ impl Machine for Shard {
     type Config = ();
     type Call = Vec<StateRequest>;
     type Answer = Vec<StateResponse>;
-    type Effect = Infallible;
+    type Effect = !;
 
     /// It needs no limit for batches: windows limit the size of snapshots.
     fn new((): &()) -> Shard {

@@ -337,8 +337,9 @@ fn decode_item(b: &[u8]) -> Result<Item, FormatError> {
 
 fn decode_items(h: &GroupHeader, directory: &[u8]) -> Result<Vec<Item>, FormatError> {
     let payload = h.payload_at() as u64..h.payload_at() as u64 + u64::from(h.payload_len);
-    directory
-        .chunks_exact(ITEM_LEN)
+    let (chunks, _) = directory.as_chunks::<ITEM_LEN>();
+    chunks
+        .iter()
         .map(|chunk| {
             let item = decode_item(chunk)?;
             let end = u64::from(item.body_at) + u64::from(item.body_len);

@@ -10,13 +10,13 @@ use std::ffi::OsStr;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use fuser::{
-    BackgroundSession, Config, Errno, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, Generation,
-    INodeNo, InitFlags, KernelConfig, LockOwner, MountOption, OpenFlags, RenameFlags, ReplyAttr, ReplyCreate,
-    ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyOpen, ReplyStatfs, ReplyWrite, Request,
-    TimeOrNow, WriteFlags,
+    BackgroundSession, Config, Errno, FallocateFlags, FileAttr, FileHandle, FileType, Filesystem, FopenFlags,
+    Generation, INodeNo, InitFlags, KernelConfig, LockOwner, Mode, MountOption, OpenFlags, Owner,
+    RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyOpen,
+    ReplyStatfs, ReplyWrite, Request, SecurityContext, SetAttr, WriteFlags,
 };
 
 use crate::state::{Attr, BLOCK_BYTES, FileSystem, Handle, NewAttr, ROOT, Refused};
@@ -139,14 +139,16 @@ pub(crate) fn file_attr(attr: Attr) -> FileAttr {
 impl Fuse {
     fn create_node(
         &self,
-        req: &Request,
+        owner: Owner,
         parent: INodeNo,
         name: &OsStr,
         directory: bool,
-        mode: u32,
+        mode: Mode,
     ) -> Created {
         let mut fs = self.0.lock();
-        fs.create(parent.0, name, directory, (mode, req.uid(), req.gid())).map(file_attr).map_err(errno)
+        fs.create(parent.0, name, directory, (mode.bits().into(), owner.uid, owner.gid))
+            .map(file_attr)
+            .map_err(errno)
     }
 }
 
@@ -168,8 +170,10 @@ fn reply_empty(result: Result<(), Refused>, reply: ReplyEmpty) {
 
 impl Filesystem for Fuse {
     fn init(&mut self, _req: &Request, config: &mut KernelConfig) -> io::Result<()> {
-        // A kernel that lacks this works, only more slowly. FUSE_ASYNC_DIO must stay off: with it, Linux sends no
-        // flush for an asynchronous O_DSYNC write inside a file (it returns before the flush would be due).
+        // With this, Linux sends no flush for an asynchronous O_DSYNC write inside a file (it returns before the flush
+        // would be due).
+        config.remove_capabilities(InitFlags::FUSE_ASYNC_DIO);
+        // A kernel that lacks this works, only more slowly.
         let _ = config.add_capabilities(InitFlags::FUSE_PARALLEL_DIROPS);
         let _ = config.set_max_write(1 << 20);
         Ok(())
@@ -192,20 +196,13 @@ impl Filesystem for Fuse {
         &self,
         _req: &Request,
         ino: INodeNo,
-        mode: Option<u32>,
-        uid: Option<u32>,
-        gid: Option<u32>,
-        size: Option<u64>,
-        _atime: Option<TimeOrNow>,
-        _mtime: Option<TimeOrNow>,
-        _ctime: Option<SystemTime>,
+        changes: SetAttr,
         _fh: Option<FileHandle>,
-        _crtime: Option<SystemTime>,
-        _chgtime: Option<SystemTime>,
-        _bkuptime: Option<SystemTime>,
-        _flags: Option<fuser::BsdFileFlags>,
+        _kill_suid_gid: bool,
         reply: ReplyAttr,
     ) {
+        let SetAttr { mode, uid, gid, size, .. } = changes;
+        let mode = mode.map(|mode| mode.bits().into());
         let changed = self.0.lock().set_attr(ino.0, NewAttr { mode, uid, gid, size });
         match changed {
             Ok(attr) => reply.attr(&NO_TIME, &file_attr(attr)),
@@ -215,35 +212,51 @@ impl Filesystem for Fuse {
 
     fn mknod(
         &self,
-        req: &Request,
+        _req: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        umask: u32,
+        kind: FileType,
+        mode: Mode,
+        umask: Mode,
         _rdev: u32,
+        owner: Owner,
+        _security_contexts: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
-        if mode & libc::S_IFMT != libc::S_IFREG {
+        if kind != FileType::RegularFile {
             return reply.error(Errno::EPERM);
         }
-        reply_entry(self.create_node(req, parent, name, false, mode & !umask), reply);
+        reply_entry(self.create_node(owner, parent, name, false, mode - umask), reply);
     }
 
-    fn mkdir(&self, req: &Request, parent: INodeNo, name: &OsStr, mode: u32, umask: u32, reply: ReplyEntry) {
-        reply_entry(self.create_node(req, parent, name, true, mode & !umask), reply);
+    fn mkdir(
+        &self,
+        _req: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        mode: Mode,
+        umask: Mode,
+        owner: Owner,
+        _security_contexts: &[SecurityContext<'_>],
+        reply: ReplyEntry,
+    ) {
+        reply_entry(self.create_node(owner, parent, name, true, mode - umask), reply);
     }
 
     fn create(
         &self,
-        req: &Request,
+        _req: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        umask: u32,
-        _flags: i32,
+        mode: Mode,
+        umask: Mode,
+        _flags: OpenFlags,
+        _kill_suid_gid: bool,
+        owner: Owner,
+        _security_contexts: &[SecurityContext<'_>],
         reply: ReplyCreate,
     ) {
-        let created = self.create_node(req, parent, name, false, mode & !umask);
+        let created = self.create_node(owner, parent, name, false, mode - umask);
         let opened = created.and_then(|attr| {
             let handle = self.0.lock().open(attr.ino.0).map_err(errno)?;
             Ok((attr, handle))
@@ -272,6 +285,7 @@ impl Filesystem for Fuse {
         newparent: INodeNo,
         newname: &OsStr,
         flags: RenameFlags,
+        _owner: Option<Owner>,
         reply: ReplyEmpty,
     ) {
         if flags.contains(RenameFlags::RENAME_WHITEOUT) {
@@ -284,7 +298,7 @@ impl Filesystem for Fuse {
         reply_empty(self.0.lock().rename((parent.0, name), (newparent.0, newname), replace), reply);
     }
 
-    fn open(&self, _req: &Request, ino: INodeNo, _flags: OpenFlags, reply: ReplyOpen) {
+    fn open(&self, _req: &Request, ino: INodeNo, _flags: OpenFlags, _kill_suid_gid: bool, reply: ReplyOpen) {
         let opened = self.0.lock().open(ino.0);
         match opened {
             Ok(handle) => reply.opened(FileHandle(handle.0), FopenFlags::empty()),
@@ -409,9 +423,10 @@ impl Filesystem for Fuse {
         fh: FileHandle,
         offset: u64,
         length: u64,
-        mode: i32,
+        mode: FallocateFlags,
         reply: ReplyEmpty,
     ) {
+        let mode = mode.bits();
         let known = libc::FALLOC_FL_KEEP_SIZE | libc::FALLOC_FL_PUNCH_HOLE | libc::FALLOC_FL_ZERO_RANGE;
         if mode & !known != 0 {
             return reply.error(Errno::EOPNOTSUPP);

@@ -55,11 +55,10 @@ impl Mark {
         let Some((head, rest)) = value.split_first_chunk_mut::<VALUE_BYTES_MIN>() else { return };
         *head = self.head();
         let mut state = self.state();
-        let mut words = rest.chunks_exact_mut(8);
-        for word in &mut words {
-            word.copy_from_slice(&next(&mut state).to_le_bytes());
+        let (words, last) = rest.as_chunks_mut::<8>();
+        for word in words {
+            *word = next(&mut state).to_le_bytes();
         }
-        let last = words.into_remainder();
         last.copy_from_slice(&next(&mut state).to_le_bytes()[..last.len()]);
     }
 
@@ -81,10 +80,10 @@ impl Mark {
     pub fn matches(&self, value: &[u8]) -> bool {
         let Some((head, rest)) = value.split_first_chunk::<VALUE_BYTES_MIN>() else { return false };
         let mut state = self.state();
-        let mut words = rest.chunks_exact(8);
+        let (words, last) = rest.as_chunks::<8>();
         *head == self.head()
-            && words.by_ref().all(|word| word == next(&mut state).to_le_bytes())
-            && next(&mut state).to_le_bytes().starts_with(words.remainder())
+            && words.iter().all(|word| *word == next(&mut state).to_le_bytes())
+            && next(&mut state).to_le_bytes().starts_with(last)
     }
 
     fn head(&self) -> [u8; VALUE_BYTES_MIN] {

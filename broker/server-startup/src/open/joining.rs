@@ -1,6 +1,5 @@
 //! How a starting broker reaches the others, and becomes a member of their cluster.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -46,10 +45,8 @@ pub(super) async fn find_seeds(config: &Config, health: &Health) -> Result<(Seed
 
 /// Keeps contacting the brokers that the placement files name. If the addresses of all brokers have changed, as with the
 /// DNS domain of Kubernetes, those in the metadata lead nowhere.
-pub(super) async fn greet_placed_peers(config: &Config, peers: Option<&Arc<Peers>>) -> Infallible {
-    let Some((dir, peers)) = config.placement_dir.as_ref().zip(peers) else {
-        return std::future::pending().await;
-    };
+pub(super) async fn greet_placed_peers(config: &Config, peers: Option<&Arc<Peers>>) -> ! {
+    let Some((dir, peers)) = config.placement_dir.as_ref().zip(peers) else { std::future::pending().await };
     loop {
         tokio::time::sleep(GREETING_INTERVAL).await;
         let dir = dir.clone();

@@ -197,7 +197,7 @@ impl Admitting<'_> {
     }
 
     /// Admits batches whenever there may be room, once no other waiter does so.
-    async fn serve_queue(self) -> std::convert::Infallible {
+    async fn serve_queue(self) -> ! {
         let waiters = &self.flow.waiters;
         let _serving = waiters.serving.lock().await;
         loop {

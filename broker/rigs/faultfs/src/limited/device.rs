@@ -100,7 +100,14 @@ impl Filesystem for Device {
         reply.attr(&CACHE_TIME, &attr_of(ino));
     }
 
-    fn open(&self, _req: &fuser::Request, _ino: INodeNo, _flags: OpenFlags, reply: ReplyOpen) {
+    fn open(
+        &self,
+        _req: &fuser::Request,
+        _ino: INodeNo,
+        _flags: OpenFlags,
+        _kill_suid_gid: bool,
+        reply: ReplyOpen,
+    ) {
         reply.opened(FileHandle(0), FopenFlags::FOPEN_DIRECT_IO | FopenFlags::FOPEN_PARALLEL_DIRECT_WRITES);
     }
 
@@ -151,7 +158,7 @@ impl Filesystem for Device {
         _fh: FileHandle,
         offset: u64,
         length: u64,
-        _mode: i32,
+        _mode: fuser::FallocateFlags,
         reply: ReplyEmpty,
     ) {
         match fallocate(&self.content, FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE, offset, length)

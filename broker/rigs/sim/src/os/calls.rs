@@ -108,8 +108,8 @@ replace! {
 // All kinds of descriptors.
 replace! {
     fn close(fd: c_int) -> c_int where fd >= FIRST_FD => world(|world| world.close(fd)).map(zero);
-    fn read(fd: c_int, buffer: *mut u8, len: usize) -> isize where fd >= FIRST_FD => {
-        let buffer = slice::from_raw_parts_mut(buffer, len);
+    fn read(fd: c_int, buffer: *mut c_void, len: usize) -> isize where fd >= FIRST_FD => {
+        let buffer = slice::from_raw_parts_mut(buffer.cast::<u8>(), len);
         let read = match world(|world| world.object(fd))? {
             Object::Socket(socket) => world(|world| world.receive(socket, buffer, false))?,
             Object::Counter(counter) => {
@@ -120,8 +120,8 @@ replace! {
         };
         Ok(read as isize)
     };
-    fn write(fd: c_int, bytes: *const u8, len: usize) -> isize where fd >= FIRST_FD => {
-        write_bytes(fd, slice::from_raw_parts(bytes, len))
+    fn write(fd: c_int, bytes: *const c_void, len: usize) -> isize where fd >= FIRST_FD => {
+        write_bytes(fd, slice::from_raw_parts(bytes.cast(), len))
     };
     fn writev(fd: c_int, parts: *const libc::iovec, count: c_int) -> isize where fd >= FIRST_FD => {
         write_bytes(fd, &slices_of(parts, count).concat())

@@ -38,7 +38,7 @@ type Outcome = Result<Accepted, Rejection>;
 #[derive(Default)]
 struct Appended {
     /// One for each batch, in order.
-    outcomes: SmallVec<[Outcome; 1]>,
+    outcomes: SmallVec<Outcome, 1>,
     /// The metrics of the last batch's WAL profile.
     profile: Option<Arc<ProfileMetrics>>,
     /// How long they have waited for room in the queues, if at all.

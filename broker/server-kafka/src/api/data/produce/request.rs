@@ -17,7 +17,7 @@ use crate::broker::Broker;
 /// Up to this many batches, comparing each with all others costs less than hashing them.
 const FEW_BATCHES: usize = 64;
 
-type Batches<'a> = SmallVec<[ProducedBatch<'a>; 1]>;
+type Batches<'a> = SmallVec<ProducedBatch<'a>, 1>;
 
 pub struct ParsedRequest<'a> {
     pub broker: &'a Broker,
