@@ -46,6 +46,20 @@ jobs:
         run: sudo rm -rf /usr/local/lib/android /usr/local/.ghcup /usr/share/dotnet
       - name: Install the Rust of rust-toolchain.toml
         run: rustup toolchain install
+      - uses: actions/setup-java@v5
+        with:
+          distribution: temurin
+          java-version: "25"
+      - uses: actions/setup-go@v6
+        with:
+          go-version-file: e2e/clients/go/go.mod
+          cache: false
+      - uses: actions/setup-node@v6
+        with:
+          node-version-file: e2e/clients/node/package.json
+      - uses: actions/setup-python@v6
+        with:
+          python-version-file: .python-version
       - name: Keep compiled dependencies between pushes
         if: env.LEVEL == 'push'
         uses: Swatinem/rust-cache@v2

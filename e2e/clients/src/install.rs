@@ -6,7 +6,6 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use chronik_rig::conda;
 use chronik_rig::process::Run;
 use chronik_rig::system::{KCAT, Missing};
 
@@ -15,14 +14,13 @@ const LIMIT: Duration = Duration::from_secs(600);
 
 /// Where the clients' sources are and where they are installed.
 pub struct Places {
-    root: PathBuf,
     sources: PathBuf,
     installed: PathBuf,
 }
 
 impl Places {
     pub fn new(root: &Path, target: &Path) -> Places {
-        Places { root: root.to_owned(), sources: root.join("e2e/clients"), installed: target.join("clients") }
+        Places { sources: root.join("e2e/clients"), installed: target.join("clients") }
     }
 
     /// A directory of the installed, by its language.
@@ -83,7 +81,7 @@ impl Places {
             "java" => install_java(&sources, &installed),
             "python" | "testcontainers" => install_python(&sources, &installed),
             "node" => install_node(&sources, &installed),
-            "go" => install_go(&conda::GO.program(&self.root)?, &sources, &installed),
+            "go" => install_go(&sources, &installed),
             "rust" => install_rust(&sources, &installed),
             other => anyhow::bail!("nothing is known of the language {other}"),
         }
@@ -155,8 +153,8 @@ fn install_node(sources: &Path, installed: &Path) -> Result<()> {
 }
 
 /// One program for each client.
-fn install_go(go: &Path, sources: &Path, installed: &Path) -> Result<()> {
-    Run::new(go)
+fn install_go(sources: &Path, installed: &Path) -> Result<()> {
+    Run::new("go")
         .env("CGO_ENABLED", "0")
         .args(["build", "-o"])
         .args([installed])

@@ -15,7 +15,7 @@ use chronik_rig::place::Place;
 /// The tests themselves.
 const SOURCES: &str = "e2e/clients/monitoring";
 /// Neither has dependencies, so these versions fix all that is installed.
-const NODE_PACKAGES: [&str; 2] = ["playwright-core@1.64.1", "kafkajs@2.2.4"];
+const NODE_PACKAGES: [&str; 2] = ["playwright-core@1.66.1", "kafkajs@2.2.4"];
 const LIMIT: Duration = Duration::from_secs(300);
 
 /// Options of `cargo xtask alerts`.

@@ -37,11 +37,6 @@ pub const DOCKER_COMPOSE: Package = Package {
     sha256: "3e0d851dd1a79de75ae7b07d4821179dac2724d870a76b207a6832670bec1bc0",
     programs: &["docker-compose version"],
 };
-pub const GO: Package = Package {
-    file: "go-1.26.3-h1a1113d_0.conda",
-    sha256: "79ca91d63d14f0eb151a6e3e199b880e277e8485083f7001321b6c3178f877da",
-    programs: &["go version"],
-};
 pub const HELM: Package = Package {
     file: "kubernetes-helm-3.19.0-h519d9b9_0.conda",
     sha256: "fe3c66055645592d83f85603ad03392cb1df5fa205786f6b3dd5e8548009a899",
@@ -178,7 +173,7 @@ mod tests {
 
     #[test]
     fn a_program_counts_only_with_the_same_minor_version() {
-        assert_eq!((GO.name(), GO.release().as_str()), ("go-1.26.3", "1.26"));
+        assert_eq!((HELM.name(), HELM.release().as_str()), ("kubernetes-helm-3.19.0", "3.19"));
         assert_eq!(KUBERNETES[0].release(), "1.34");
         assert!(names_release("go version go1.26.8 linux/amd64", "1.26"));
         assert!(names_release("version 30GB 4.18 linux amd64", "4.18"));

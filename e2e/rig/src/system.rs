@@ -12,6 +12,7 @@ use crate::process::Run;
 pub type Program = (&'static str, &'static str);
 
 pub const JAVA: [Program; 2] = [("javac", "default-jdk-headless"), ("mvn", "maven")];
+pub const GO: Program = ("go", "golang-go");
 pub const OPENSSL: Program = ("openssl", "openssl");
 pub const KCAT: Program = ("kcat", "kcat");
 pub const KEYTOOL: Program = ("keytool", "default-jdk-headless");

@@ -5,10 +5,10 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Result, bail, ensure};
-use chronik_rig::conda::{ACTIONLINT, CARGO_DENY, DOCKER_COMPOSE, GO, HELM, KUBERNETES, Package, SEAWEEDFS};
+use chronik_rig::conda::{ACTIONLINT, CARGO_DENY, DOCKER_COMPOSE, HELM, KUBERNETES, Package, SEAWEEDFS};
 use chronik_rig::level::Level;
 use chronik_rig::system::{
-    DOWNLOADS, JAVA, KCAT, KEYTOOL, Missing, NAMESPACES, NODES, OPENSSL, PYTHON_VENV, Program, on_path,
+    DOWNLOADS, GO, JAVA, KCAT, KEYTOOL, Missing, NAMESPACES, NODES, OPENSSL, PYTHON_VENV, Program, on_path,
     skip_named,
 };
 use chronik_rig::workspace::succeed;
@@ -51,7 +51,7 @@ fn programs(step: &Step, level: Level) -> Vec<Program> {
         name if WITH_KAFKA.contains(&name) => JAVA.to_vec(),
         "clients" if level == Level::Push => [&JAVA[..], &[OPENSSL]].concat(),
         name if WITH_CLIENTS.contains(&name) => {
-            [&JAVA[..], &NODE_JS, &DOWNLOADS, &[OPENSSL, KCAT, PYTHON_VENV]].concat()
+            [&JAVA[..], &NODE_JS, &DOWNLOADS, &[GO, OPENSSL, KCAT, PYTHON_VENV]].concat()
         }
         "e2e" => [&NODES[..], &NAMESPACES, &DOWNLOADS, &[OPENSSL]].concat(),
         "failover" | "lifecycle" => NAMESPACES.to_vec(),
@@ -66,11 +66,9 @@ fn programs(step: &Step, level: Level) -> Vec<Program> {
     }
 }
 
-fn packages(step: &Step, level: Level) -> &'static [Package] {
+fn packages(step: &Step) -> &'static [Package] {
     match step.name {
-        "clients" if level == Level::Push => &[],
-        "clients" | "share" => &[GO],
-        "tier" => &[GO, SEAWEEDFS],
+        "tier" => &[SEAWEEDFS],
         "e2e" => &KUBERNETES,
         "image" => &[DOCKER_COMPOSE],
         "deny" => &[CARGO_DENY],
@@ -87,7 +85,7 @@ fn packages(step: &Step, level: Level) -> &'static [Package] {
 pub fn provide(root: &Path, steps: &[&Step], level: Level, install: bool) -> Result<()> {
     let needed = Vec::from_iter(steps.iter().flat_map(|step| programs(step, level)));
     let mut downloads = BTreeMap::from_iter(
-        steps.iter().flat_map(|step| packages(step, level)).map(|package| (package.name(), package)),
+        steps.iter().flat_map(|step| packages(step)).map(|package| (package.name(), package)),
     );
     downloads.retain(|_, package| package.find(root).is_none());
     if !downloads.is_empty() {
