@@ -1,11 +1,11 @@
 //! When a voter starts an election.
 //!
-//! openraft draws its timeout once per process, so that two voters could tie for ever, and it deposes a leader that all
-//! others hear. Therefore its own elections are off, and this module asks for one when the leader has been silent for a time
+//! openraft waits for the lease even if the leader's process has ended, and older versions of the broker do not know its
+//! pre-vote. Therefore its own elections are off, and this module asks for one when the leader has been silent for a time
 //! that is drawn again each time, or as soon as its process has ended, and a majority of the voters agrees.
 //!
 //! The *leader* is the active controller. A *departing* voter is one whose removal is in its log, but not known to be
-//! committed. It still stands for election, with a [`Campaign`], since openraft starts no election for it.
+//! committed. It still stands for election, since it may be the only one with that entry (Ongaro's thesis, section 4.2.2).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,13 +13,15 @@ use std::time::Duration;
 use chronik_base_protocol::ids::Uuid;
 use chronik_cluster_peer::Peers;
 use chronik_cluster_peer::message::quorum::{QuorumRequest, QuorumResponse};
-use chronik_cluster_peer::message::raft::{LogId, NodeId, Raft, broker_id};
-use openraft::ServerState;
-use openraft::error::{Fatal, RaftError};
+use chronik_cluster_peer::message::raft::{LogId, NodeId, TypeConfig, broker_id};
+use chronik_logic_data::simulated_bug;
+use openraft::async_runtime::WatchReceiver;
+use openraft::errors::Fatal;
+use openraft::{Instant as _, ServerState};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-use super::departing::{Campaign, may_still_vote};
+use super::Raft;
 use super::log::LogStore;
 use super::majority::{Voters, majority_agrees};
 use super::members::committed_voters;
@@ -53,12 +55,12 @@ fn up_to(most: Duration) -> Duration {
 struct LeaderView {
     /// `None` while there is an election.
     leader: Option<NodeId>,
-    /// The time since the leader's last message, or since this voter has voted; `None` if neither has happened since its start.
+    /// The time since the leader's last message, or since this voter has voted or started.
     silence: Option<Duration>,
 }
 
 impl LeaderView {
-    async fn of(raft: &Raft) -> Result<LeaderView, Fatal<NodeId>> {
+    async fn of(raft: &Raft) -> Result<LeaderView, Fatal<TypeConfig>> {
         let view = raft.with_raft_state(|state| {
             let vote = state.vote_ref();
             LeaderView {
@@ -94,7 +96,6 @@ pub async fn run(
         election_timeout: LEASE + up_to(SPREAD),
         round: ROUND,
         started: Instant::now(),
-        campaign: Campaign::default(),
         non_voter_leads_since: None,
     };
     while elections.step().await.is_ok() {}
@@ -116,7 +117,6 @@ struct Elections {
     /// How long an election may take before the next one begins.
     round: Duration,
     started: Instant,
-    campaign: Campaign,
     non_voter_leads_since: Option<Instant>,
 }
 
@@ -131,7 +131,7 @@ enum Verdict {
 
 impl Elections {
     /// Looks at the leader once, and then waits or starts an election. Fails if the quorum has stopped.
-    async fn step(&mut self) -> Result<(), RaftError<NodeId>> {
+    async fn step(&mut self) -> Result<(), Fatal<TypeConfig>> {
         let view = LeaderView::of(&self.raft).await?;
         let (state, voters) = self.state_and_voters();
         // While the voters are being changed, there are two sets of them: the old and the new one.
@@ -145,7 +145,7 @@ impl Elections {
         // openraft would let a leader that is no longer a voter keep leading, so a voter replaces it by an election.
         if self.should_depose(view.leader) {
             tracing::info!("the active controller is no longer a voter: starting an election");
-            self.raft.trigger().elect().await?;
+            start_election(&self.raft).await?;
             sleep(ROUND).await;
             return Ok(());
         }
@@ -164,11 +164,7 @@ impl Elections {
 
         if self.majority_wants_election(&voters).await {
             tracing::info!("no heartbeat from an active controller: starting an election");
-            if is_voter {
-                self.raft.trigger().elect().await?;
-            } else {
-                self.campaign.run(&self.raft, self.me, self.peers.as_ref(), self.log.last()).await?;
-            }
+            start_election(&self.raft).await?;
             self.draw_timeouts(view.leader);
         }
 
@@ -179,7 +175,7 @@ impl Elections {
 
     fn state_and_voters(&self) -> (ServerState, Voters) {
         let metrics = self.raft.metrics();
-        let metrics = metrics.borrow();
+        let metrics = metrics.borrow_watched();
         (metrics.state, metrics.membership_config.membership().get_joint_config().clone())
     }
 
@@ -244,11 +240,20 @@ impl Elections {
     }
 }
 
+/// Whether this member was a voter in the last membership that it knows to be committed. It need not be one in the newest.
+async fn may_still_vote(raft: &Raft, me: NodeId) -> bool {
+    simulated_bug!(DepartingVoterNeverStands => return false);
+    let is_voter = raft.with_raft_state(move |state| {
+        state.membership_state.committed().voter_ids().any(|voter| voter == me)
+    });
+    is_voter.await.unwrap_or(false)
+}
+
 /// If the leader is no longer a voter, how long this voter waits before it deposes it. openraft would let it keep
 /// leading. The voters take turns, since the first one may be down.
 fn turn_to_depose(raft: &Raft, me: NodeId, leader: Option<NodeId>) -> Option<Duration> {
     let metrics = raft.metrics();
-    let metrics = metrics.borrow();
+    let metrics = metrics.borrow_watched();
     let voters = committed_voters(&metrics)?;
     let leader = leader?;
 
@@ -258,6 +263,12 @@ fn turn_to_depose(raft: &Raft, me: NodeId, leader: Option<NodeId>) -> Option<Dur
         return None;
     }
     (0..).zip(voters).find(|(_, voter)| **voter == me).map(|(position, _)| HEAD_START * position)
+}
+
+/// Starts an election without openraft's pre-vote.
+pub async fn start_election(raft: &Raft) -> Result<(), Fatal<TypeConfig>> {
+    let pre_vote = false;
+    raft.trigger().elect(pre_vote).await
 }
 
 /// Logs each new active controller, if there are several voters.
@@ -307,11 +318,16 @@ pub async fn may_elect(
         return false;
     }
 
+    // A leader that asks has been restarted, and its lease protects nothing.
+    if view.leader == Some(from) {
+        return true;
+    }
+
     // All voters notice a leader's exit at the same time. The one with the newest log, then the highest id, goes first.
     let goes_ahead = || (last_log_id, from) > (last, me);
     // openraft would refuse to vote during the lease, unless there is an election.
     !view.has_lease()
         || (goes_ahead()
             && has_exited(peers, view.leader, &EXIT_CHECK_DELAYS[..1]).await
-            && raft.trigger().elect().await.is_ok())
+            && start_election(raft).await.is_ok())
 }

@@ -2,7 +2,7 @@
 //!
 //! Consensus is implemented by openraft. This crate provides its log ([`log`], over a [`wal::MetaWal`]), its state
 //! machine ([`machine`], which holds the metadata image), its snapshots ([`snapshot`]), its network ([`network`]), and
-//! the decisions when to vote ([`election`], [`departing`]) and who votes ([`members`]). The rest of the broker uses
+//! the decisions when to vote ([`election`]) and who votes ([`members`]). The rest of the broker uses
 //! [`MetadataStore`] only. A single broker runs the same code with a quorum of one. [`controller`] has the heartbeats
 //! of brokers, and the duties of the active controller.
 //!
@@ -10,14 +10,11 @@
 
 // `println!` and `eprintln!` panic when the output is closed.
 #![deny(clippy::print_stdout, clippy::print_stderr)]
-// openraft's error is large and its traits ask for it by value.
-#![allow(clippy::result_large_err)]
 // For readable functions: see CONTRIBUTING.md.
 #![cfg_attr(not(test), warn(clippy::too_many_lines, clippy::fn_params_excessive_bools, clippy::match_bool))]
 #![cfg_attr(not(test), warn(clippy::needless_for_each))]
 
 pub mod controller;
-mod departing;
 mod disk;
 mod election;
 mod founding;
@@ -33,6 +30,7 @@ mod recovery;
 mod resignation;
 mod service;
 mod snapshot;
+mod snapshot_transfer;
 mod state;
 mod store;
 mod waiting;
@@ -49,6 +47,8 @@ pub use store::{MetadataStore, QuorumError, QuorumOptions};
 #[cfg(any(test, feature = "testing"))]
 use wal::MemoryWal;
 pub use wal::{Done, MetaEntry, MetaEntryKind, MetaWal, Replayed};
+
+type Raft = openraft::Raft<chronik_cluster_peer::message::raft::TypeConfig, machine::Machine>;
 
 #[cfg(any(test, feature = "testing"))]
 #[allow(clippy::too_many_lines, reason = "a fixture for tests")]

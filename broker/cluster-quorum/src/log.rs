@@ -9,12 +9,12 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use bytes::Bytes;
 use chronik_base_protocol::ids::{DiskUuid, WalPosition};
 use chronik_base_threads::lock;
-use chronik_cluster_peer::message::raft::{Entry, LogId, StorageError, StoredMembership, TypeConfig, Vote};
+use chronik_cluster_peer::message::raft::{Batch, Entry, LogId, StoredMembership, TypeConfig, Vote};
 use chronik_logic_data::metadata::record::MetadataError;
 use chronik_logic_data::metadata::{DiskStart, MetadataRecord};
-use openraft::entry::RaftPayload;
-use openraft::storage::{LogFlushed, RaftLogStorage};
-use openraft::{EntryPayload, LogState, OptionalSend, RaftLogReader, StorageIOError};
+use openraft::entry::RaftEntry;
+use openraft::storage::{IOFlushed, RaftLogStorage};
+use openraft::{EntryPayload, LogIdOptionExt, LogState, OptionalSend, RaftLogReader};
 use serde::Serialize;
 use thiserror::Error;
 use tokio::sync::{oneshot, watch};
@@ -94,7 +94,7 @@ struct State {
 impl State {
     fn insert(&mut self, entry: Entry) {
         let index = entry.log_id.index;
-        if let EntryPayload::Normal(records) = &entry.payload {
+        if let EntryPayload::Normal(Batch(records)) = &entry.payload {
             for record in records {
                 if let MetadataRecord::DiskStart { disk_uuid, start } = record {
                     self.starts.insert(*disk_uuid, (*start, index));
@@ -137,7 +137,7 @@ impl State {
 }
 
 /// The last entry that a durable snapshot contains, or why the leader's snapshot could not be installed.
-pub type Saved = Result<Option<LogId>, StorageError>;
+pub type Saved = Result<Option<LogId>, String>;
 
 /// The log storage for openraft. Clones share one log.
 #[derive(Clone)]
@@ -182,10 +182,10 @@ impl LogStore {
     }
 
     /// Removes the entry that has the index of `committed` but another term, and all after it.
-    pub async fn truncate_conflict(&mut self, committed: Option<LogId>) -> Result<(), StorageError> {
+    pub async fn truncate_conflict(&mut self, committed: Option<LogId>) -> io::Result<()> {
         let own = committed.and_then(|id| Some(self.state().entries.get(&id.index)?.log_id));
         match own.filter(|own| Some(*own) != committed) {
-            Some(conflict) => self.truncate(conflict).await,
+            Some(conflict) => self.truncate(conflict.index).await,
             None => Ok(()),
         }
     }
@@ -194,7 +194,7 @@ impl LogStore {
     pub fn membership(&self) -> Option<StoredMembership> {
         let state = self.state();
         let stored = |entry: &Entry| {
-            let membership = entry.get_membership()?.clone();
+            let membership = entry.get_membership()?;
             Some(StoredMembership::new(Some(entry.log_id), membership))
         };
         state.entries.values().rev().find_map(stored)
@@ -231,10 +231,16 @@ impl LogStore {
     pub fn records(&self) -> Vec<MetadataRecord> {
         let state = self.state();
         let records = state.entries.values().filter_map(|entry| match &entry.payload {
-            EntryPayload::Normal(records) => Some(records.clone()),
+            EntryPayload::Normal(Batch(records)) => Some(records.clone()),
             EntryPayload::Blank | EntryPayload::Membership(_) => None,
         });
         records.flatten().collect()
+    }
+
+    async fn truncate(&self, from: u64) -> io::Result<()> {
+        self.state().truncate(from);
+        durable(self.submit(MetaEntryKind::Truncate, from, Bytes::new())).await?;
+        Ok(())
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -260,19 +266,19 @@ async fn durable(receiver: oneshot::Receiver<io::Result<WalPosition>>) -> io::Re
     receiver.await.unwrap_or_else(|_| Err(io::Error::other("the metadata log was closed")))
 }
 
-fn write_error(e: io::Error) -> StorageError {
-    StorageIOError::write_logs(&e).into()
-}
-
 impl RaftLogReader<TypeConfig> for LogStore {
     async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
         &mut self,
         range: RB,
-    ) -> Result<Vec<Entry>, StorageError> {
+    ) -> io::Result<Vec<Entry>> {
         Ok(self.state().entries.range(range).map(|(_, entry)| entry.clone()).collect())
     }
 
-    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, StorageError> {
+    async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
+        Ok(self.state().vote)
+    }
+
+    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
         let mut entries = self.try_get_log_entries(start..end).await?;
         let mut bytes = 0_usize;
         let fit = entries.iter().take_while(|entry| {
@@ -289,7 +295,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
 impl RaftLogStorage<TypeConfig> for LogStore {
     type LogReader = LogStore;
 
-    async fn get_log_state(&mut self) -> Result<LogState<TypeConfig>, StorageError> {
+    async fn get_log_state(&mut self) -> io::Result<LogState<TypeConfig>> {
         let state = self.state();
         Ok(LogState { last_purged_log_id: state.purged, last_log_id: state.last() })
     }
@@ -298,68 +304,47 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         self.clone()
     }
 
-    async fn save_vote(&mut self, vote: &Vote) -> Result<(), StorageError> {
-        let error = |e: io::Error| StorageError::from(StorageIOError::write_vote(&e));
-        let written = self.submit(MetaEntryKind::Vote, 0, encode(vote).map_err(error)?);
+    async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
+        let written = self.submit(MetaEntryKind::Vote, 0, encode(vote)?);
         self.state().vote = Some(*vote);
-        durable(written).await.map_err(error)?;
+        durable(written).await?;
         Ok(())
     }
 
-    async fn read_vote(&mut self) -> Result<Option<Vote>, StorageError> {
-        Ok(self.state().vote)
-    }
-
-    async fn append<I>(&mut self, entries: I, callback: LogFlushed<TypeConfig>) -> Result<(), StorageError>
+    /// Returns only when the entries are durable, although openraft would continue before. So a member whose disk hangs
+    /// falls silent, and a leader sends no entry that a crash could take from its own log.
+    async fn append<I>(&mut self, entries: I, callback: IOFlushed<TypeConfig>) -> io::Result<()>
     where
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        // openraft may read the entries as soon as this returns, before they are durable.
-        let mut bodies = Vec::new();
+        let mut writes = Vec::new();
         for entry in entries {
             let index = entry.log_id.index;
-            bodies.push((index, encode(&entry).map_err(write_error)?));
+            let body = encode(&entry)?;
             self.state().insert(entry);
+            writes.push((index, self.submit(MetaEntryKind::Append, index, body)));
         }
 
-        let last = bodies.len().saturating_sub(1);
-        let mut callback = Some(callback);
-        for (at, (index, body)) in bodies.into_iter().enumerate() {
-            // Entries become durable in order, so the callback is called for the last one.
-            let callback = if at == last { callback.take() } else { None };
-            let state = self.state.clone();
-            let done = move |result: io::Result<WalPosition>| {
-                if let Ok(position) = result {
-                    lock(&state).positions.insert(index, position);
-                }
-                if let Some(callback) = callback {
-                    callback.log_io_completed(result.map(|_| ()));
-                }
-            };
-            self.wal.submit(MetaEntry { kind: MetaEntryKind::Append, index, body }, Box::new(done));
+        for (index, written) in writes {
+            let position = durable(written).await?;
+            self.state().positions.insert(index, position);
         }
-
-        if let Some(nothing_to_write) = callback {
-            nothing_to_write.log_io_completed(Ok(()));
-        }
+        callback.io_completed(Ok(()));
         Ok(())
     }
 
-    async fn truncate(&mut self, log_id: LogId) -> Result<(), StorageError> {
-        self.state().truncate(log_id.index);
-        let written = self.submit(MetaEntryKind::Truncate, log_id.index, Bytes::new());
-        durable(written).await.map_err(write_error)?;
-        Ok(())
+    async fn truncate_after(&mut self, last_kept: Option<LogId>) -> io::Result<()> {
+        self.truncate(last_kept.next_index()).await
     }
 
     /// Writes the vote again, since it may be in the purged part of the log, and then releases that part.
-    async fn purge(&mut self, log_id: LogId) -> Result<(), StorageError> {
+    async fn purge(&mut self, log_id: LogId) -> io::Result<()> {
         if let Some(saved) = &mut self.saved {
             // An error ends the wait, too: then no snapshot will come.
             let is_settled = |saved: &Saved| saved.as_ref().map_or(true, |last| *last >= Some(log_id));
-            let stopped = |_| write_error(io::Error::other("the state machine has stopped"));
-            saved.wait_for(is_settled).await.map_err(stopped)?.clone()?;
+            let stopped = |_| io::Error::other("the state machine has stopped");
+            saved.wait_for(is_settled).await.map_err(stopped)?.clone().map_err(io::Error::other)?;
         }
 
         let vote = {
@@ -367,17 +352,17 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             state.purge(log_id);
             state.vote
         };
-        let purge = self.submit(MetaEntryKind::Purge, log_id.index, encode(&log_id).map_err(write_error)?);
+        let purge = self.submit(MetaEntryKind::Purge, log_id.index, encode(&log_id)?);
         if let Some(vote) = vote {
-            let written = self.submit(MetaEntryKind::Vote, 0, encode(&vote).map_err(write_error)?);
-            durable(written).await.map_err(write_error)?;
+            let written = self.submit(MetaEntryKind::Vote, 0, encode(&vote)?);
+            durable(written).await?;
         }
-        let purge = durable(purge).await.map_err(write_error)?;
+        let purge = durable(purge).await?;
 
         // All remaining entries were submitted before the purge, so they are durable and their positions known.
         let needed = self.state().positions.values().fold(purge, |least, position| least.min(*position));
         let wal = self.wal.clone();
         let released = tokio::task::spawn_blocking(move || wal.release_below(needed)).await;
-        released.map_err(io::Error::other).and_then(|released| released).map_err(write_error)
+        released.map_err(io::Error::other)?
     }
 }

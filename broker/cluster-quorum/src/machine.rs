@@ -1,7 +1,7 @@
 //! The state machine: applies committed batches to the image, calls the publishers, and takes snapshots.
 
 use std::collections::BTreeSet;
-use std::io::Cursor;
+use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -9,11 +9,12 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use chronik_base_threads::lock;
 use chronik_cluster_peer::message::raft::{
-    Applied, Entry, LogId, NodeId, SnapshotMeta, StorageError, StoredMembership, TypeConfig,
+    Applied, Batch, Entry, LogId, NodeId, SnapshotMeta, StoredMembership, TypeConfig,
 };
 use chronik_logic_data::metadata::{Changes, LocalConfig, MetadataImage, MetadataLimits};
-use openraft::storage::RaftStateMachine;
-use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder, Snapshot, StorageIOError};
+use futures::{Stream, TryStreamExt};
+use openraft::storage::{EntryResponder, RaftStateMachine};
+use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
 use tokio::sync::watch;
 
 use super::log::Saved;
@@ -23,6 +24,8 @@ use super::snapshot::{self, SnapshotDir, SnapshotError};
 /// the change gets its result. It runs on the quorum's task: it may use the disk briefly, but must not wait for the
 /// quorum.
 pub type Publisher = Box<dyn Fn(&Arc<MetadataImage>, &Changes) + Send + Sync>;
+
+pub type Snapshot = openraft::alias::SnapshotOf<TypeConfig, Vec<u8>>;
 
 /// The newest snapshot, kept in memory for openraft.
 type CurrentSnapshot = Arc<Mutex<Option<(SnapshotMeta, Vec<u8>)>>>;
@@ -158,20 +161,19 @@ impl Machine {
     }
 
     /// Decodes the leader's snapshot, and writes it.
-    async fn save(&self, meta: &SnapshotMeta, bytes: Vec<u8>) -> Result<MetadataImage, StorageError> {
-        let (_, image) = snapshot::decode(&bytes, self.local.clone())
-            .map_err(|e| StorageIOError::read_snapshot(Some(meta.signature()), &e))?;
+    async fn save(&self, meta: &SnapshotMeta, bytes: Vec<u8>) -> io::Result<MetadataImage> {
+        let (_, image) = snapshot::decode(&bytes, self.local.clone()).map_err(io::Error::other)?;
         let bytes = write(self.dir.clone(), meta.clone(), bytes, OnFullDisk::Fail).await?;
         keep_newer(&self.current, &self.saved, meta, &bytes);
         Ok(image)
     }
 
     /// Applies the next entry.
-    pub fn apply_entry(&mut self, entry: Entry) -> Result<Applied, StorageError> {
+    pub fn apply_entry(&mut self, entry: Entry) -> io::Result<Applied> {
         let LogId { leader_id, index } = entry.log_id;
         let records = match entry.payload {
             EntryPayload::Blank => Vec::new(),
-            EntryPayload::Normal(records) => records,
+            EntryPayload::Normal(Batch(records)) => records,
             EntryPayload::Membership(membership) => {
                 self.membership = StoredMembership::new(Some(entry.log_id), membership);
                 self.shared.set_voters(&self.membership);
@@ -180,7 +182,7 @@ impl Machine {
         };
 
         let after = self.shared.image().after_batch(&records, leader_id.term, index);
-        let (next, changes, applied) = after.map_err(|e| StorageIOError::apply(entry.log_id, &e))?;
+        let (next, changes, applied) = after.map_err(io::Error::other)?;
         if applied != Applied::Whole {
             tracing::warn!(
                 "metadata log entry {index} is skipped, because it was decided in another term or \
@@ -231,20 +233,12 @@ async fn write(
     meta: SnapshotMeta,
     bytes: Vec<u8>,
     on_full_disk: OnFullDisk,
-) -> Result<Vec<u8>, StorageError> {
-    let signature = meta.signature();
-    let error = |e: &(dyn std::error::Error + 'static)| {
-        StorageError::from(StorageIOError::write_snapshot(
-            Some(signature.clone()),
-            openraft::AnyError::error(e),
-        ))
-    };
-
+) -> io::Result<Vec<u8>> {
     let bytes = Arc::new(bytes);
     let mut is_logged = false;
     loop {
         // The permit allows one write at a time. There is none once the directory is closed.
-        let permit = dir.write_permit().await.ok_or_else(|| error(&SnapshotError::Closed))?;
+        let permit = dir.write_permit().await.ok_or_else(|| io::Error::other(SnapshotError::Closed))?;
         let dir = dir.clone();
         let meta = meta.clone();
         let copy = bytes.clone();
@@ -254,7 +248,7 @@ async fn write(
             dir.write(&meta, &copy)
         });
 
-        match written.await.map_err(|e| error(&e))? {
+        match written.await? {
             Err(e) if on_full_disk == OnFullDisk::Wait && e.is_full_disk() => {
                 if !is_logged {
                     is_logged = true;
@@ -265,7 +259,7 @@ async fn write(
                 tokio::time::sleep(FULL_DISK_RETRY).await;
             }
             written => {
-                written.map_err(|e| error(&e))?;
+                written.map_err(io::Error::other)?;
                 return Ok(Arc::unwrap_or_clone(bytes));
             }
         }
@@ -284,71 +278,60 @@ pub struct Builder {
 }
 
 impl RaftSnapshotBuilder<TypeConfig> for Builder {
-    async fn build_snapshot(&mut self) -> Result<Snapshot<TypeConfig>, StorageError> {
-        let bytes = snapshot::encode(&self.meta, &self.image)
-            .map_err(|e| StorageIOError::write_snapshot(Some(self.meta.signature()), &e))?;
+    type SnapshotData = Vec<u8>;
+
+    async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
+        let bytes = snapshot::encode(&self.meta, &self.image).map_err(io::Error::other)?;
         // This may wait for disk space, since the log still has all entries.
         let bytes = write(self.dir.clone(), self.meta.clone(), bytes, OnFullDisk::Wait).await?;
         keep_newer(&self.current, &self.saved, &self.meta, &bytes);
         let covered = |unsaved: u64| Some(unsaved.saturating_sub(self.records_covered));
         let _ = self.shared.unsaved_records.try_update(Ordering::Relaxed, Ordering::Relaxed, covered);
-        Ok(Snapshot { meta: self.meta.clone(), snapshot: Box::new(Cursor::new(bytes)) })
+        Ok(Snapshot { meta: self.meta.clone(), snapshot: bytes })
     }
 }
 
 impl RaftStateMachine<TypeConfig> for Machine {
+    type SnapshotData = Vec<u8>;
     type SnapshotBuilder = Builder;
 
-    async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), StorageError> {
+    async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
         Ok((self.applied, self.membership.clone()))
     }
 
-    async fn apply<I>(&mut self, entries: I) -> Result<Vec<Applied>, StorageError>
+    async fn apply<S>(&mut self, mut entries: S) -> io::Result<()>
     where
-        I: IntoIterator<Item = Entry> + OptionalSend,
-        I::IntoIter: OptionalSend,
+        S: Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin + OptionalSend,
     {
-        let mut results = Vec::new();
-        for entry in entries {
-            results.push(self.apply_entry(entry)?);
+        while let Some((entry, responder)) = entries.try_next().await? {
+            let applied = self.apply_entry(entry)?;
+            if let Some(responder) = responder {
+                responder.send(applied);
+            }
         }
-        Ok(results)
+        Ok(())
     }
 
     async fn get_snapshot_builder(&mut self) -> Builder {
-        let index = self.applied.map_or(0, |id| id.index);
-        let term = self.applied.map_or(0, |id| id.leader_id.term);
         Builder {
             image: self.shared.image(),
             shared: self.shared.clone(),
             dir: self.dir.clone(),
-            meta: SnapshotMeta {
-                last_log_id: self.applied,
-                last_membership: self.membership.clone(),
-                snapshot_id: format!("{term}-{index}"),
-            },
+            meta: SnapshotMeta { last_log_id: self.applied, last_membership: self.membership.clone() },
             current: self.current.clone(),
             saved: self.saved.clone(),
             records_covered: self.shared.unsaved_records(),
         }
     }
 
-    async fn begin_receiving_snapshot(&mut self) -> Result<Box<Cursor<Vec<u8>>>, StorageError> {
-        Ok(Box::default())
-    }
-
-    async fn install_snapshot(
-        &mut self,
-        meta: &SnapshotMeta,
-        snapshot: Box<Cursor<Vec<u8>>>,
-    ) -> Result<(), StorageError> {
+    async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: Vec<u8>) -> io::Result<()> {
         if meta.last_log_id < self.applied {
             return Ok(());
         }
 
         // The log waits for this snapshot before it purges, so it must learn of a failure.
-        let saved = self.save(meta, snapshot.into_inner()).await;
-        let image = saved.inspect_err(|e| drop(self.saved.send_replace(Err(e.clone()))))?;
+        let saved = self.save(meta, snapshot).await;
+        let image = saved.inspect_err(|e| drop(self.saved.send_replace(Err(e.to_string()))))?;
 
         self.applied = meta.last_log_id;
         self.membership = meta.last_membership.clone();
@@ -359,8 +342,8 @@ impl RaftStateMachine<TypeConfig> for Machine {
         Ok(())
     }
 
-    async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot<TypeConfig>>, StorageError> {
+    async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
         let current = lock(&self.current).clone();
-        Ok(current.map(|(meta, bytes)| Snapshot { meta, snapshot: Box::new(Cursor::new(bytes)) }))
+        Ok(current.map(|(meta, bytes)| Snapshot { meta, snapshot: bytes }))
     }
 }

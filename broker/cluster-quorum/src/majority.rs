@@ -15,13 +15,7 @@ use super::network::send;
 pub type Voters = Vec<BTreeSet<NodeId>>;
 
 /// How long a voter has to answer.
-fn answer_limit(request: &QuorumRequest) -> Duration {
-    match request {
-        // It has to write the vote to its disk.
-        QuorumRequest::Vote(_) => Duration::from_millis(super::election::LEASE_MS),
-        _ => Duration::from_millis(super::election::HEARTBEAT_MS),
-    }
-}
+const ANSWER_LIMIT: Duration = Duration::from_millis(super::election::HEARTBEAT_MS);
 
 /// Whether a majority of each set of voters agrees to the request. This member agrees, which counts where it is a voter.
 pub async fn majority_agrees(
@@ -29,15 +23,14 @@ pub async fn majority_agrees(
     me: NodeId,
     voters: &[BTreeSet<NodeId>],
     request: QuorumRequest,
-    mut agrees: impl FnMut(QuorumResponse) -> bool,
+    agrees: impl Fn(QuorumResponse) -> bool,
 ) -> bool {
     let others: BTreeSet<NodeId> = voters.iter().flatten().copied().filter(|voter| *voter != me).collect();
     let mut responses = JoinSet::new();
     for voter in others {
         let Some(peers) = peers.cloned() else { continue };
-        let limit = answer_limit(&request);
         let request = request.clone();
-        responses.spawn(async move { (voter, send(&peers, voter, limit, request).await) });
+        responses.spawn(async move { (voter, send(&peers, voter, ANSWER_LIMIT, request).await) });
     }
 
     let mut agreeing = BTreeSet::from([me]);

@@ -6,13 +6,14 @@ use std::time::{Duration, Instant};
 
 use chronik_base_protocol::ids::BrokerId;
 use chronik_cluster_peer::PeerRequest;
-use chronik_cluster_peer::message::raft::{Membership, NodeId, Voter, broker_id};
+use chronik_cluster_peer::message::raft::{Membership, NodeId, TypeConfig, Voter, broker_id};
 use chronik_logic_controller::{
     ControllerError, Member, VoterChange, choose_voters, has_default_voters, next_voters, require_level,
 };
 use chronik_logic_data::feature_level::MAINTENANCE_LEVEL;
 use chronik_logic_data::metadata::{BrokerRegistration, Impairment, MetadataImage, MetadataRecord};
 use kafka_protocol::error::ResponseError;
+use openraft::async_runtime::WatchReceiver;
 use openraft::{ChangeMembers, RaftMetrics};
 use tokio::task::JoinSet;
 
@@ -45,7 +46,7 @@ pub async fn run(store: Weak<MetadataStore>) {
 
 /// Makes the next change that the membership needs, if any.
 async fn adjust(store: &MetadataStore, unfit_since: &mut BTreeMap<NodeId, Instant>) -> anyhow::Result<()> {
-    let membership = store.raft.metrics().borrow().membership_config.membership().clone();
+    let membership = store.raft.metrics().borrow_watched().membership_config.membership().clone();
     if let [_, .., last] = &membership.get_joint_config()[..] {
         // An earlier controller has not finished its change.
         return store.change_members(ChangeMembers::ReplaceAllVoters(last.clone())).await;
@@ -137,7 +138,7 @@ impl MetadataStore {
 
     /// The members, as the active controller sees them at this moment.
     fn members(&self, image: &MetadataImage) -> Vec<Member> {
-        let metrics = self.raft.metrics().borrow().clone();
+        let metrics = self.raft.metrics().borrow_watched().clone();
         let membership = metrics.membership_config.membership();
         let newest = metrics.last_log_index.unwrap_or_default();
 
@@ -184,7 +185,7 @@ impl MetadataStore {
         };
         self.change(choose).await?;
 
-        let is_done = |metrics: &RaftMetrics<NodeId, Voter>| {
+        let is_done = |metrics: &RaftMetrics<TypeConfig>| {
             let voters = committed_voters(metrics);
             voters.is_some_and(|voters| {
                 voters.iter().any(|id| broker_id(*id) == change.broker_id) == change.votes
@@ -202,7 +203,7 @@ fn can_write(broker: &BrokerRegistration) -> bool {
 }
 
 /// The voters, unless they are being changed.
-pub(super) fn committed_voters(metrics: &RaftMetrics<NodeId, Voter>) -> Option<&BTreeSet<NodeId>> {
+pub(super) fn committed_voters(metrics: &RaftMetrics<TypeConfig>) -> Option<&BTreeSet<NodeId>> {
     let [voters] = &metrics.membership_config.membership().get_joint_config()[..] else { return None };
     (*metrics.membership_config.log_id() <= metrics.last_applied).then_some(voters)
 }

@@ -16,10 +16,10 @@ use tokio::time::sleep;
 
 use super::log::LogStore;
 use super::snapshot::{self, SnapshotDir};
+use super::snapshot_transfer::PART_BYTES;
 use super::store::{MetadataStore, QuorumError, QuorumOptions};
 use super::waiting::WaitLog;
 
-const PART_BYTES: usize = 1 << 20;
 /// The pause after all brokers were asked.
 const RETRY: Duration = Duration::from_millis(500);
 
@@ -103,7 +103,7 @@ impl MetadataStore {
             }
             return Err(ServiceError::refused("it has no such snapshot yet"));
         };
-        let rest = snapshot.snapshot.get_ref().get(offset..).unwrap_or_default();
+        let rest = snapshot.snapshot.get(offset..).unwrap_or_default();
         Ok(Blob(Bytes::copy_from_slice(rest.chunks(PART_BYTES).next().unwrap_or_default())))
     }
 }

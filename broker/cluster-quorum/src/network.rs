@@ -4,21 +4,19 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use chronik_cluster_peer::message::quorum::{QuorumRequest, QuorumResponse};
-use chronik_cluster_peer::message::raft::{LogId, NodeId, Raft, TypeConfig, Vote, Voter, broker_id};
+use chronik_cluster_peer::message::quorum::{AppendResponse, QuorumRequest, QuorumResponse};
+use chronik_cluster_peer::message::raft::{LogId, NodeId, TypeConfig, Vote, Voter, broker_id};
 use chronik_cluster_peer::{PeerError, PeerRequest, PeerResponse, Peers};
-use chronik_logic_data::blob::Blob;
-use openraft::error::{InstallSnapshotError, NetworkError, RPCError, RaftError, Unreachable};
-use openraft::network::{Backoff, RPCOption, RaftNetwork, RaftNetworkFactory};
+use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
+use openraft::network::v2::RaftNetworkV2;
+use openraft::network::{Backoff, RPCOption, RaftNetworkFactory};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest, InstallSnapshotResponse,
-    VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, VoteRequest, VoteResponse,
 };
-use tokio::sync::watch;
 
-use super::log::LogStore;
+use super::machine::Snapshot;
 use super::resignation::Resignation;
+use super::snapshot_transfer;
 
 /// The pause after a failed message to a member. [`Peers`] has its own for connecting.
 const RETRY: Duration = Duration::from_millis(200);
@@ -28,9 +26,6 @@ pub struct Network {
     /// `None`: this broker has no peer listener, and therefore no peers.
     pub peers: Option<Arc<Peers>>,
     pub resignation: Arc<Resignation>,
-    /// Passes a member's newer vote to [`follow_newer_votes`].
-    pub newer_vote: watch::Sender<Vote>,
-    pub log: LogStore,
 }
 
 /// Another member of the quorum.
@@ -38,8 +33,6 @@ pub struct Remote {
     id: NodeId,
     peers: Option<Arc<Peers>>,
     resignation: Arc<Resignation>,
-    newer_vote: watch::Sender<Vote>,
-    log: LogStore,
     /// The last entry of the last message with entries, until that message is answered.
     unanswered: Option<LogId>,
     /// The last entry that the member has confirmed to have.
@@ -54,33 +47,8 @@ impl RaftNetworkFactory<TypeConfig> for Network {
             id: target,
             peers: self.peers.clone(),
             resignation: self.resignation.clone(),
-            newer_vote: self.newer_vote.clone(),
-            log: self.log.clone(),
             unanswered: None,
             confirmed: None,
-        }
-    }
-}
-
-/// Deposes this leader when a member has reported a newer vote. Runs until the quorum stops.
-///
-/// If openraft learns of the vote from the answer of a member, it first ends its task for that member. Should it want to send a
-/// snapshot there before it has stepped down, it stops with a storage error, and the broker with it. So this function imitates
-/// the new leader's heartbeat, or the candidate's request for a vote. Either makes openraft step down with that task still running.
-pub async fn follow_newer_votes(raft: Raft, mut votes: watch::Receiver<Vote>) {
-    while votes.changed().await.is_ok() {
-        let vote = *votes.borrow_and_update();
-        let sent = if vote.is_committed() {
-            let heartbeat =
-                AppendEntriesRequest { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };
-            raft.append_entries(heartbeat).await.map(drop)
-        } else {
-            // Claims the longest possible log, or openraft could refuse. The candidate's real request is still checked.
-            let longest = LogId::new(vote.leader_id, u64::MAX);
-            raft.vote(VoteRequest::new(vote, Some(longest))).await.map(drop)
-        };
-        if sent.is_err() {
-            return;
         }
     }
 }
@@ -102,36 +70,32 @@ pub async fn send(
     }
 }
 
+type RpcError = RPCError<TypeConfig>;
+
 /// The error after which openraft pauses, and tries the member again.
-fn unreachable(why: &'static str) -> Unreachable {
-    Unreachable::new(&io::Error::other(why))
+fn unreachable(why: &'static str) -> RpcError {
+    Unreachable::new(&io::Error::other(why)).into()
 }
 
-type RpcError<E = openraft::error::Infallible> = RPCError<NodeId, Voter, RaftError<NodeId, E>>;
+fn unexpected_response() -> RpcError {
+    NetworkError::new(&io::Error::new(io::ErrorKind::InvalidData, "unexpected response")).into()
+}
 
 impl Remote {
-    async fn send<T, E: std::error::Error + 'static>(
-        &self,
-        option: &RPCOption,
-        request: QuorumRequest,
-        take: impl FnOnce(QuorumResponse) -> Option<T>,
-    ) -> Result<T, RpcError<E>> {
+    async fn send(&self, request: QuorumRequest, option: &RPCOption) -> Result<QuorumResponse, RpcError> {
         let Some(peers) = &self.peers else {
-            let why = "this broker has no peer listener (chronik.peer.listener)";
-            return Err(Unreachable::new(&io::Error::new(io::ErrorKind::Unsupported, why)).into());
+            return Err(unreachable("this broker has no peer listener (chronik.peer.listener)"));
         };
         if !peers.services().has_metadata() {
             // The handshake could not check the other member's disk yet.
-            return Err(unreachable("this broker is starting").into());
+            return Err(unreachable("this broker is starting"));
         }
         if self.resignation.is_silent() {
-            return Err(unreachable("this controller has resigned").into());
+            return Err(unreachable("this controller has resigned"));
         }
 
         let response = send(peers, self.id, option.hard_ttl(), request).await;
-        let response = response.map_err(|e| Unreachable::new(&e))?;
-        let wrong = || NetworkError::new(&io::Error::new(io::ErrorKind::InvalidData, "unexpected response"));
-        take(response).ok_or_else(|| wrong().into())
+        response.map_err(|e| Unreachable::new(&e).into())
     }
 
     /// Sends entries or a heartbeat.
@@ -139,17 +103,20 @@ impl Remote {
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
         option: &RPCOption,
-    ) -> Result<AppendEntriesResponse<NodeId>, RpcError> {
-        let me = rpc.vote.leader_id.node_id;
-        let end = rpc.entries.last().map(|entry| entry.log_id).or(rpc.prev_log_id);
-        let response = self.send(option, QuorumRequest::Append(rpc), |response| match response {
-            QuorumResponse::Append(response) => Some(response),
-            _ => None,
-        });
+    ) -> Result<AppendResult<TypeConfig>, RpcError> {
+        let (previous, end) = (rpc.prev_log_id, rpc.last_log_id());
+        let QuorumResponse::Append(response) = self.send(QuorumRequest::Append(rpc), option).await? else {
+            return Err(unexpected_response());
+        };
 
-        let response = self.divert_newer_vote(me, response.await?)?;
-        self.confirmed = end.filter(|_| response.is_success());
-        Ok(response)
+        self.confirmed = end.filter(|_| response == AppendResponse::Success);
+        Ok(match response {
+            AppendResponse::Success => Ok(end),
+            AppendResponse::Conflict => {
+                Err(AppendError::Conflict { log_id: previous.ok_or_else(unexpected_response)?, hint: None })
+            }
+            AppendResponse::HigherVote(vote) => Err(AppendError::HigherVote(vote)),
+        })
     }
 
     /// Asks whether the member has an entry: a message without entries succeeds only if it has the one that is named as previous.
@@ -158,72 +125,63 @@ impl Remote {
         entry: Option<LogId>,
         rpc: &AppendEntriesRequest<TypeConfig>,
         option: &RPCOption,
-    ) -> Result<AppendEntriesResponse<NodeId>, RpcError> {
+    ) -> Result<AppendResult<TypeConfig>, RpcError> {
         let &AppendEntriesRequest { vote, leader_commit, .. } = rpc;
         let probe = AppendEntriesRequest { vote, prev_log_id: entry, entries: Vec::new(), leader_commit };
         self.append(probe, option).await
     }
 
-    /// Passes another broker's newer vote to [`follow_newer_votes`], and reports the member as unreachable instead.
-    fn divert_newer_vote(
+    /// Returns the member's vote, after the last part or as soon as that vote is newer.
+    async fn send_snapshot(
         &self,
-        me: NodeId,
-        response: AppendEntriesResponse<NodeId>,
-    ) -> Result<AppendEntriesResponse<NodeId>, Unreachable> {
-        match response {
-            AppendEntriesResponse::HigherVote(vote) if vote.leader_id.node_id != me => {
-                self.newer_vote.send_replace(vote);
-                Err(unreachable("it has voted for a newer controller"))
+        vote: Vote,
+        snapshot: Snapshot,
+        option: &RPCOption,
+    ) -> Result<Vote, RpcError> {
+        for part in snapshot_transfer::parts(vote, snapshot) {
+            match self.send(QuorumRequest::Snapshot(part), option).await? {
+                QuorumResponse::Snapshot { vote: theirs } if theirs > vote => return Ok(theirs),
+                QuorumResponse::Snapshot { .. } => {}
+                _ => return Err(unexpected_response()),
             }
-            response => Ok(response),
         }
+        Ok(vote)
     }
 }
 
-impl RaftNetwork<TypeConfig> for Remote {
+impl RaftNetworkV2<TypeConfig> for Remote {
+    type SnapshotData = Vec<u8>;
+
     /// Sends log entries to the member, or a heartbeat, which has none.
     ///
     /// On a slow link or disk, entries take longer than openraft waits, and would do so for each repetition as well. So no decision
     /// depends on their answer, and small messages ask instead: before, whether the member can take the entries, and after a
-    /// timeout, whether it has them by now. If it has, the result is `Success`, or `PartialSuccess` if `rpc` has further entries.
+    /// timeout, whether it has them by now. If it has, the result names the last of them, even if `rpc` has further entries.
     async fn append_entries(
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<NodeId>, RpcError> {
-        // If this broker's own vote is newer than the message's, it has stepped down. openraft keeps this task running even
-        // then, while the log is purged and truncated under it, so its entries must not be sent.
-        if self.log.vote().is_some_and(|own| own.leader_id > rpc.vote.leader_id) {
-            return Err(unreachable("this broker is no longer the active controller").into());
-        }
-
+    ) -> Result<AppendResult<TypeConfig>, RpcError> {
         let last = rpc.entries.last().map(|entry| entry.log_id);
         // The message is a repetition if the last unanswered entry is one of its entries.
         let repeated = self.unanswered.filter(|end| Some(*end) > rpc.prev_log_id && Some(*end) <= last);
         if let Some(end) = repeated {
-            match self.probe(Some(end), &rpc, &option).await? {
-                AppendEntriesResponse::Success => {
-                    self.unanswered = None;
-                    return Ok(if Some(end) == last {
-                        AppendEntriesResponse::Success
-                    } else {
-                        AppendEntriesResponse::PartialSuccess(Some(end))
-                    });
-                }
-                // It lacks them, so they are sent again.
-                AppendEntriesResponse::Conflict => self.unanswered = None,
-                other => return Ok(other),
+            let answer = self.probe(Some(end), &rpc, &option).await?;
+            self.unanswered = None;
+            // After a conflict, it lacks the entries, so they are sent again.
+            if !matches!(answer, Err(AppendError::Conflict { .. })) {
+                return Ok(answer);
             }
         }
 
         if last.is_some() && rpc.prev_log_id != self.confirmed {
             let answer = self.probe(rpc.prev_log_id, &rpc, &option).await?;
-            if !answer.is_success() {
+            if answer.is_err() {
                 return Ok(answer);
             }
         }
 
-        // Recorded before sending, because openraft may stop waiting at any moment. A heartbeat leaves `unanswered` as it is.
+        // Recorded before sending, because the answer may never come. A heartbeat leaves `unanswered` as it is.
         self.unanswered = last.or(self.unanswered);
         let answer = self.append(rpc, &option).await?;
         if last.is_some() {
@@ -232,96 +190,31 @@ impl RaftNetwork<TypeConfig> for Remote {
         Ok(answer)
     }
 
-    async fn install_snapshot(
+    async fn full_snapshot(
         &mut self,
-        rpc: InstallSnapshotRequest<TypeConfig>,
+        vote: Vote,
+        snapshot: Snapshot,
+        cancelled: impl Future<Output = ReplicationClosed> + Send + 'static,
         option: RPCOption,
-    ) -> Result<InstallSnapshotResponse<NodeId>, RpcError<InstallSnapshotError>> {
-        let InstallSnapshotRequest { vote, meta, offset, data, done } = rpc;
-        let request = QuorumRequest::Snapshot { vote, meta, offset, data: Blob(Bytes::from(data)), done };
-        self.send(&option, request, |response| match response {
-            QuorumResponse::Snapshot(response) => Some(response),
-            _ => None,
-        })
-        .await
+    ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
+        tokio::select! {
+            vote = self.send_snapshot(vote, snapshot, &option) => Ok(SnapshotResponse::new(vote?)),
+            closed = cancelled => Err(closed.into()),
+        }
     }
 
     async fn vote(
         &mut self,
-        rpc: VoteRequest<NodeId>,
+        VoteRequest { vote, last_log_id, .. }: VoteRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Result<VoteResponse<NodeId>, RpcError> {
-        self.send(&option, QuorumRequest::Vote(rpc), |response| match response {
-            QuorumResponse::Vote(response) => Some(response),
-            _ => None,
-        })
-        .await
-    }
-
-    fn backoff(&self) -> Backoff {
-        Backoff::new(std::iter::repeat(RETRY))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use chronik_cluster_peer::message::raft::Entry;
-    use openraft::storage::RaftLogStorage;
-    use openraft::{CommittedLeaderId, EntryPayload};
-
-    use super::super::store::MetadataStore;
-    use super::super::testing::until;
-    use super::super::wal::MemoryWal;
-    use super::*;
-
-    /// As a leader of `term` sends it after it has purged the entries in between.
-    fn entry_100_after(prev_log_id: Option<LogId>, term: u64) -> AppendEntriesRequest<TypeConfig> {
-        let entry =
-            Entry { log_id: LogId::new(CommittedLeaderId::new(term, 2), 100), payload: EntryPayload::Blank };
-        AppendEntriesRequest {
-            vote: Vote::new_committed(term, 2),
-            prev_log_id,
-            entries: vec![entry],
-            leader_commit: None,
+    ) -> Result<VoteResponse<TypeConfig>, RpcError> {
+        match self.send(QuorumRequest::Vote { vote, last_log_id }, &option).await? {
+            QuorumResponse::Vote(response) => Ok(response),
+            _ => Err(unexpected_response()),
         }
     }
 
-    #[tokio::test]
-    async fn a_deposed_leader_sends_no_entries() {
-        let mut log = LogStore::recover(Arc::new(MemoryWal::default()), &[]).unwrap();
-        log.save_vote(&Vote::new(3, 1)).await.unwrap();
-        let newer_vote = watch::channel(Vote::default()).0;
-        let mut network = Network { peers: None, resignation: Arc::default(), newer_vote, log };
-        let mut remote = network.new_client(1, &Voter::default()).await;
-        let sent = remote.append_entries(entry_100_after(None, 2), RPCOption::new(RETRY)).await;
-        assert!(sent.unwrap_err().to_string().contains("no longer the active controller"));
-    }
-
-    #[tokio::test]
-    async fn a_newer_vote_deposes_the_leader_without_ending_its_replication() {
-        for vote in [Vote::new(9, 2), Vote::new_committed(9, 2)] {
-            let store = MetadataStore::in_memory(Arc::default(), "cluster").await.unwrap();
-            let (newer_vote, votes) = watch::channel(Vote::default());
-            tokio::spawn(follow_newer_votes(store.raft.clone(), votes));
-            let log = LogStore::recover(Arc::new(MemoryWal::default()), &[]).unwrap();
-            let mut network = Network { peers: None, resignation: Arc::default(), newer_vote, log };
-            let remote = network.new_client(2, &Voter::default()).await;
-
-            let me = store.raft.metrics().borrow().id;
-            until("it has the newer term", || {
-                assert!(remote.divert_newer_vote(me, AppendEntriesResponse::HigherVote(vote)).is_err());
-                store.raft.metrics().borrow().current_term >= 9
-            })
-            .await;
-        }
-    }
-
-    #[tokio::test]
-    async fn a_member_refuses_entries_that_would_leave_a_gap() {
-        let store = MetadataStore::in_memory(Arc::default(), "cluster").await.unwrap();
-        let before = store.raft.metrics().borrow().clone();
-        let request = QuorumRequest::Append(entry_100_after(before.last_applied, 9));
-        assert!(store.answer_member(before.id, request).await.is_err());
-        assert!(store.leading_term().is_some(), "the request has had no effect");
+    fn backoff(&self) -> Option<Backoff> {
+        Some(Backoff::new(std::iter::repeat(RETRY)))
     }
 }

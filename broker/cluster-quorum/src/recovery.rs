@@ -15,7 +15,6 @@ use chronik_logic_data::metadata::MetadataLimits;
 use chronik_store_disk::metrics::StorageMetrics;
 use chronik_store_disk::wal::files::sync_dir;
 use chronik_store_disk::wal::{Engine, FlushMode};
-use openraft::CommittedLeaderId;
 use openraft::storage::RaftLogStorage;
 use thiserror::Error;
 
@@ -107,12 +106,14 @@ impl<'a> RecoveryPlan<'a> {
 
         // This disk is the only voter. The other survivors follow it.
         let me = disk.report.node_id();
+        let vote = Vote::new(term, me);
         let index = outcome.image.offset();
-        let last_log_id = Some(LogId::new(CommittedLeaderId::new(term, me), index));
-        let membership = Membership::new(vec![BTreeSet::from([me])], members);
+        let last_log_id = Some(LogId::new(vote.leader_id, index));
+        let membership = Membership::new(vec![BTreeSet::from([me])], members)
+            .map_err(|_| RecoveryError::Unaccounted(disk.report.broker_id))?;
         let last_membership = StoredMembership::new(last_log_id, membership);
-        let meta = SnapshotMeta { last_log_id, last_membership, snapshot_id: format!("{term}-{index}") };
-        Ok(RecoveryPlan { disk, outcome, vote: Vote::new(term, me), meta })
+        let meta = SnapshotMeta { last_log_id, last_membership };
+        Ok(RecoveryPlan { disk, outcome, vote, meta })
     }
 
     /// Writes the recovery. Returns the directory with a copy of the metadata from before.

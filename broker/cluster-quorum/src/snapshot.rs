@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{fs, io};
 
-use chronik_cluster_peer::message::raft::SnapshotMeta;
+use chronik_cluster_peer::message::raft::{SnapshotHeader, SnapshotMeta};
 use chronik_logic_data::metadata::record::MetadataError;
 use chronik_logic_data::metadata::{LocalConfig, MetadataImage, MetadataRecord};
 use chronik_logic_data::simulated_bug;
@@ -56,7 +56,7 @@ impl SnapshotError {
 struct Header {
     format: String,
     v: u32,
-    meta: SnapshotMeta,
+    meta: SnapshotHeader,
     records: usize,
 }
 
@@ -74,7 +74,7 @@ fn damaged(what: impl ToString) -> SnapshotError {
 pub fn encode(meta: &SnapshotMeta, image: &MetadataImage) -> Result<Vec<u8>, SnapshotError> {
     let records = image.to_records();
     let header =
-        Header { format: FORMAT.to_string(), v: VERSION, meta: meta.clone(), records: records.len() };
+        Header { format: FORMAT.to_string(), v: VERSION, meta: meta.clone().into(), records: records.len() };
     let mut out = Vec::new();
     serde_json::to_writer(&mut out, &header).map_err(damaged)?;
     out.push(b'\n');
@@ -97,9 +97,10 @@ pub fn decode(bytes: &[u8], local: Arc<LocalConfig>) -> Result<(SnapshotMeta, Me
         return Err(damaged(format!("it has {} records instead of {}", records.len(), header.records)));
     }
 
-    let offset = header.meta.last_log_id.map_or(0, |id| id.index);
+    let meta = SnapshotMeta::from(header.meta);
+    let offset = meta.last_log_id.map_or(0, |id| id.index);
     let image = MetadataImage::from_records(local, offset, &records)?;
-    Ok((header.meta, image))
+    Ok((meta, image))
 }
 
 /// Returns the lines before the last one, if that has their checksum.

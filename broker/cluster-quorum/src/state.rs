@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use chronik_base_protocol::ids::{BrokerId, DiskUuid};
-use chronik_cluster_peer::message::raft::{NodeId, Voter, broker_id};
+use chronik_cluster_peer::message::raft::{NodeId, TypeConfig, broker_id};
 use openraft::RaftMetrics;
 
 /// The state of the quorum at one moment. Offsets count log entries, each of which is a batch of records.
@@ -31,7 +31,7 @@ impl QuorumState {
     /// `None` if these are not the metrics of the leader. Metrics lag behind a little, so the last entry applied on this
     /// broker is passed as `applied`, with the `voters` at that entry.
     pub fn of(
-        metrics: &RaftMetrics<NodeId, Voter>,
+        metrics: &RaftMetrics<TypeConfig>,
         applied: u64,
         voters: &BTreeSet<NodeId>,
     ) -> Option<QuorumState> {

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use chronik_base_protocol::ids::{BrokerId, DiskUuid, TopicId, Uuid};
-use chronik_cluster_peer::message::raft::{Applied, Entry, SnapshotMeta, StorageError, TypeConfig};
+use chronik_cluster_peer::message::raft::{Applied, Batch, Entry, LogId, SnapshotMeta, TypeConfig};
 use chronik_logic_controller::{BrokerRequest, ControllerError, Registration, register_broker};
 use chronik_logic_data::feature_level::FEATURE_LEVEL;
 use chronik_logic_data::metadata::{LocalConfig, MetadataImage, MetadataLimits, MetadataRecord};
@@ -16,8 +16,9 @@ use chronik_store_disk::metrics::StorageMetrics;
 use chronik_store_disk::wal::{Engine, FlushMode};
 use kafka_protocol::error::ResponseError;
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt, RaftStateMachine};
-use openraft::testing::{StoreBuilder, Suite, blank_ent, log_id};
-use openraft::{EntryPayload, RaftLogReader, RaftSnapshotBuilder, Vote};
+use openraft::testing::blank_ent;
+use openraft::testing::log::{StoreBuilder, Suite};
+use openraft::{EntryPayload, RaftLogReader, RaftSnapshotBuilder, StorageError, Vote};
 use proptest::prelude::*;
 
 use super::log::LogStore;
@@ -78,18 +79,22 @@ async fn change_until(store: &MetadataStore, condition: impl Fn() -> bool) {
     }
 }
 
+fn log_id(term: u64, node: u64, index: u64) -> LogId {
+    openraft::testing::log_id::<TypeConfig>(term, node, index)
+}
+
 struct InMemory;
 
 impl StoreBuilder<TypeConfig, LogStore, Machine, ()> for InMemory {
-    async fn build(&self) -> Result<((), LogStore, Machine), StorageError> {
+    async fn build(&self) -> Result<((), LogStore, Machine), StorageError<TypeConfig>> {
         let log = LogStore::recover(Arc::new(MemoryWal::default()), &[]).unwrap();
         Ok(((), log, Machine::open(SnapshotDir::in_memory(), local()).unwrap()))
     }
 }
 
-#[test]
-fn openrafts_own_test_suite_passes() {
-    Suite::test_all(InMemory).unwrap();
+#[tokio::test]
+async fn openrafts_own_test_suite_passes() {
+    Suite::test_all(InMemory).await.unwrap();
 }
 
 #[derive(Clone, Debug)]
@@ -125,7 +130,8 @@ proptest! {
                     }
                     LogOp::Truncate(back) if next > first => {
                         term += 1;
-                        log.truncate(log_id(term, 1, next.saturating_sub(back).max(first))).await.unwrap();
+                        let last_kept = next.saturating_sub(back).max(first).checked_sub(1);
+                        log.truncate_after(last_kept.map(|index| log_id(term, 1, index))).await.unwrap();
                     }
                     LogOp::Purge(on) if next > first => {
                         let upto = (first + on).min(next - 1);
@@ -149,7 +155,7 @@ proptest! {
 #[tokio::test]
 async fn the_log_is_purged_only_after_the_leaders_snapshot_is_written() {
     let mut leader = Machine::open(SnapshotDir::in_memory(), local()).unwrap();
-    leader.apply([batch(7, vec![topic(0)])]).await.unwrap();
+    leader.apply_entry(batch(7, vec![topic(0)])).unwrap();
     let snapshot = leader.get_snapshot_builder().await.build_snapshot().await.unwrap();
     for is_damaged in [false, true] {
         let wal = MemoryWal::default();
@@ -159,16 +165,16 @@ async fn the_log_is_purged_only_after_the_leaders_snapshot_is_written() {
         let mut purge = std::pin::pin!(log.purge(log_id(3, 1, 7)));
         assert!(futures::FutureExt::now_or_never(&mut purge).is_none());
         assert_eq!(wal.replay(), [], "a stop now leaves the log as it was");
-        let bytes = if is_damaged { Box::default() } else { snapshot.snapshot.clone() };
+        let bytes = if is_damaged { Vec::new() } else { snapshot.snapshot.clone() };
         let installed = machine.install_snapshot(&snapshot.meta, bytes).await;
         assert_eq!(installed.is_err(), is_damaged);
-        assert_eq!(purge.await, installed);
+        assert_eq!(purge.await.map_err(|e| e.to_string()), installed.map_err(|e| e.to_string()));
         assert_eq!(wal.replay().is_empty(), is_damaged);
     }
 }
 
 fn batch(index: u64, records: Vec<MetadataRecord>) -> Entry {
-    Entry { log_id: log_id(3, 1, index), payload: EntryPayload::Normal(records) }
+    Entry { log_id: log_id(3, 1, index), payload: EntryPayload::Normal(Batch(records)) }
 }
 
 #[tokio::test]
@@ -181,18 +187,18 @@ async fn batches_that_do_not_fit_are_skipped_by_every_broker() {
         batch(3, vec![decided(3), topic(2), topic(0)]),
         batch(4, vec![topic(3)]),
     ];
-    let applied = machine.apply(batches).await.unwrap();
+    let applied = batches.map(|batch| machine.apply_entry(batch).unwrap());
     use Applied::{Contradictory, Overtaken, Whole};
     assert!(matches!(&applied[..], [Whole, Overtaken, Contradictory(_), Whole]), "{applied:?}");
     let image = machine.shared().image();
     assert_eq!(image.topics().map(|t| &*t.name).collect::<Vec<_>>(), ["t-0000", "t-0003"]);
     assert_eq!(image.offset(), 4);
     // Nothing is skipped where only one broker can have written it.
-    let error = machine.apply([batch(5, vec![topic(4), topic(0)])]).await.unwrap_err().to_string();
+    let error = machine.apply_entry(batch(5, vec![topic(4), topic(0)])).unwrap_err().to_string();
     assert!(error.contains("contradicts the current state"), "{error}");
     // What a newer version has written cannot be skipped: it may mean something.
     let newer = batch(5, vec![MetadataRecord::FeatureLevel { level: FEATURE_LEVEL + 1 }]);
-    assert!(machine.apply([newer]).await.unwrap_err().to_string().contains("run a newer version"));
+    assert!(machine.apply_entry(newer).unwrap_err().to_string().contains("run a newer version"));
 }
 
 #[tokio::test]
@@ -200,19 +206,20 @@ async fn an_older_snapshot_never_replaces_a_newer_one() {
     let tmp = tempfile::tempdir().unwrap();
     let dir = SnapshotDir::open(tmp.path()).unwrap();
     let mut ahead = Machine::open(SnapshotDir::in_memory(), local()).unwrap();
-    ahead.apply([batch(1, vec![topic(0)]), batch(2, vec![topic(1)])]).await.unwrap();
+    ahead.apply_entry(batch(1, vec![topic(0)])).unwrap();
+    ahead.apply_entry(batch(2, vec![topic(1)])).unwrap();
     let newer = ahead.get_snapshot_builder().await.build_snapshot().await.unwrap();
 
     // One arrives from the leader while an older one is being built.
     let mut machine = Machine::open(dir.clone(), local()).unwrap();
-    machine.apply([batch(1, vec![topic(0)])]).await.unwrap();
+    machine.apply_entry(batch(1, vec![topic(0)])).unwrap();
     let mut builder = machine.get_snapshot_builder().await;
     machine.install_snapshot(&newer.meta, newer.snapshot.clone()).await.unwrap();
     let older = builder.build_snapshot().await.unwrap();
     assert!(older.meta.last_log_id < newer.meta.last_log_id);
     let current = machine.get_current_snapshot().await.unwrap().unwrap();
     assert_eq!(current.meta, newer.meta);
-    assert_eq!(dir.newest().unwrap(), Some(newer.snapshot.get_ref().clone()));
+    assert_eq!(dir.newest().unwrap(), Some(newer.snapshot));
     machine.install_snapshot(&older.meta, older.snapshot).await.unwrap();
     assert_eq!((machine.shared().image().topic_count(), machine.shared().offset()), (2, 2));
     dir.write(&SnapshotMeta { last_log_id: Some(log_id(3, 1, 3)), ..SnapshotMeta::default() }, b"newest")

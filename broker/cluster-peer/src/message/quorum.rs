@@ -1,27 +1,22 @@
 //! What the members of the metadata quorum send each other.
 
 use chronik_logic_data::blob::Blob;
-use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotResponse, VoteRequest, VoteResponse,
-};
+use openraft::raft::{AppendEntriesRequest, VoteResponse};
 use serde::{Deserialize, Serialize};
 
-use crate::message::raft::{LogId, NodeId, SnapshotMeta, TypeConfig, Vote};
+use crate::message::raft::{LogId, NodeId, SnapshotHeader, TypeConfig, Vote};
 
 /// A message from one member of the quorum to another.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum QuorumRequest {
     /// The leader's entries, and its heartbeats.
     Append(AppendEntriesRequest<TypeConfig>),
-    Vote(VoteRequest<NodeId>),
-    /// A part of the leader's snapshot, for a member that lacks entries which the leader no longer has.
-    Snapshot {
+    Vote {
         vote: Vote,
-        meta: SnapshotMeta,
-        offset: u64,
-        data: Blob,
-        done: bool,
+        last_log_id: Option<LogId>,
     },
+    /// A part of the leader's snapshot, for a member that lacks entries which the leader no longer has.
+    Snapshot(SnapshotPart),
     /// Whether a member may start an election whose log ends with this entry. Asked first, so that a member that has
     /// only lost its own connection does not depose a leader that all others hear.
     MayElect {
@@ -30,13 +25,32 @@ pub enum QuorumRequest {
     },
 }
 
+/// The bytes of a snapshot from `offset` on. `done` marks the last part.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct SnapshotPart {
+    pub vote: Vote,
+    pub meta: SnapshotHeader,
+    pub offset: usize,
+    pub data: Blob,
+    pub done: bool,
+}
+
 /// The answer to a [`QuorumRequest`].
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 pub enum QuorumResponse {
-    Append(AppendEntriesResponse<NodeId>),
-    Vote(VoteResponse<NodeId>),
-    Snapshot(InstallSnapshotResponse<NodeId>),
+    Append(AppendResponse),
+    Vote(VoteResponse<TypeConfig>),
+    Snapshot { vote: Vote },
     MayElect(bool),
+}
+
+/// The answer to entries, or to a heartbeat.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub enum AppendResponse {
+    Success,
+    /// The member lacks the entry that the request names as the previous one.
+    Conflict,
+    HigherVote(Vote),
 }
 
 #[cfg(test)]
@@ -72,7 +86,7 @@ mod tests {
         ] {
             assert_is_read_and_written::<QuorumRequest>(request);
         }
-        assert_is_read_and_written::<SnapshotMeta>(meta);
+        assert_is_read_and_written::<SnapshotHeader>(meta);
         for response in [
             json!({"Append": "Success"}),
             json!({"Append": "Conflict"}),

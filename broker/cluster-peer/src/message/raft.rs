@@ -1,12 +1,12 @@
 //! The types with which openraft is instantiated.
 
 use std::fmt;
-use std::io::Cursor;
 
 use chronik_base_protocol::ids::{BrokerId, DiskUuid};
 pub use chronik_logic_data::metadata::Applied;
 use chronik_logic_data::metadata::MetadataRecord;
 use chronik_logic_data::metadata::image::NO_LEADER;
+use openraft::alias::{EntryOf, LogIdOf, SnapshotMetaOf, StoredMembershipOf, VoteOf};
 use serde::{Deserialize, Serialize};
 
 /// A voter, in addition to its broker id. A voter is identified by broker id and disk: one that comes back with another
@@ -23,28 +23,56 @@ impl fmt::Display for Voter {
     }
 }
 
+/// The records of one log entry, which are applied as a whole.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct Batch(pub Vec<MetadataRecord>);
+
+impl fmt::Display for Batch {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} records", self.0.len())
+    }
+}
+
 openraft::declare_raft_types!(
-    /// One log entry is one batch of records, applied as a whole.
     pub TypeConfig:
-        D = Vec<MetadataRecord>,
+        D = Batch,
         R = Applied,
         NodeId = u64,
         Node = Voter,
-        Entry = openraft::Entry<TypeConfig>,
-        SnapshotData = Cursor<Vec<u8>>,
 );
 
 /// openraft's id of a member: its broker id, and in the high 32 bits the generation of its disk. So a disk that replaces
 /// another is another member. The disk that founded the cluster has generation 0.
 pub type NodeId = u64;
 pub type Membership = openraft::Membership<NodeId, Voter>;
-pub type Raft = openraft::Raft<TypeConfig>;
-pub type Entry = openraft::Entry<TypeConfig>;
-pub type LogId = openraft::LogId<NodeId>;
-pub type Vote = openraft::Vote<NodeId>;
-pub type StorageError = openraft::StorageError<NodeId>;
-pub type SnapshotMeta = openraft::SnapshotMeta<NodeId, Voter>;
-pub type StoredMembership = openraft::StoredMembership<NodeId, Voter>;
+pub type Entry = EntryOf<TypeConfig>;
+pub type LogId = LogIdOf<TypeConfig>;
+pub type Vote = VoteOf<TypeConfig>;
+pub type SnapshotMeta = SnapshotMetaOf<TypeConfig>;
+pub type StoredMembership = StoredMembershipOf<TypeConfig>;
+
+/// A [`SnapshotMeta`] as it is stored and sent.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct SnapshotHeader {
+    last_log_id: Option<LogId>,
+    last_membership: StoredMembership,
+    /// Versions before 0.3.0 tell by this whether two parts belong to the same snapshot.
+    snapshot_id: String,
+}
+
+impl From<SnapshotMeta> for SnapshotHeader {
+    fn from(SnapshotMeta { last_log_id, last_membership }: SnapshotMeta) -> SnapshotHeader {
+        let (term, index) = last_log_id.map_or((0, 0), |id| (id.leader_id.term, id.index));
+        SnapshotHeader { last_log_id, last_membership, snapshot_id: format!("{term}-{index}") }
+    }
+}
+
+impl From<SnapshotHeader> for SnapshotMeta {
+    fn from(SnapshotHeader { last_log_id, last_membership, .. }: SnapshotHeader) -> SnapshotMeta {
+        SnapshotMeta { last_log_id, last_membership }
+    }
+}
 
 /// The id of a broker's disk in the quorum. Broker ids are not negative.
 pub fn node_id(id: BrokerId, generation: u32) -> NodeId {

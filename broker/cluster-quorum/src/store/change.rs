@@ -6,17 +6,20 @@
 
 use std::time::Duration;
 
-use chronik_cluster_peer::message::raft::{Applied, NodeId, Raft};
+use chronik_cluster_peer::message::raft::{Applied, Batch, TypeConfig};
 use chronik_logic_controller::ControllerError;
 use chronik_logic_data::feature_level::SEVERAL_BROKERS_LEVEL;
 use chronik_logic_data::metadata::{MetadataDelta, MetadataImage, MetadataRecord, batches};
 use chronik_logic_data::simulated_bug;
 use kafka_protocol::error::ResponseError;
-use openraft::error::{CheckIsLeaderError, ClientWriteError, Fatal, RaftError};
+use openraft::ReadPolicy;
+use openraft::async_runtime::WatchReceiver;
+use openraft::errors::{ClientWriteError, Fatal, LinearizableReadError, RaftError};
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::sleep;
 
 use super::{MetadataStore, not_controller, redirect_to, stopping, storage_error};
+use crate::Raft;
 
 /// How long the answer to a write may take after the next leader was elected.
 const ANSWER_DELAY: Duration = Duration::from_secs(2);
@@ -48,7 +51,7 @@ impl MetadataStore {
 
             // `deciding` holds the term in which this broker, as the leader, has applied all earlier entries, so that its
             // image is complete. The term of an earlier leadership does not count: others may have decided since.
-            let current = self.raft.metrics().borrow().current_term;
+            let current = self.raft.metrics().borrow_watched().current_term;
             let mut term = deciding.filter(|term| *term == current);
             simulated_bug!(DecidedOnOldMetadata => term = Some(current));
             let Some(term) = term else {
@@ -96,12 +99,12 @@ impl MetadataStore {
 
     /// Checks that a majority of the voters takes this broker for the active controller.
     pub(super) async fn confirm(&self) -> Result<(), ControllerError> {
-        let confirmed = self.raft.ensure_linearizable().await;
+        let confirmed = self.raft.ensure_linearizable(ReadPolicy::ReadIndex).await;
         confirmed.map(drop).map_err(|e| match e {
-            RaftError::APIError(CheckIsLeaderError::ForwardToLeader(forward)) => {
+            RaftError::APIError(LinearizableReadError::ForwardToLeader(forward)) => {
                 redirect_to(forward.leader_id)
             }
-            RaftError::APIError(CheckIsLeaderError::QuorumNotEnough(_)) => {
+            RaftError::APIError(LinearizableReadError::QuorumNotEnough(_)) => {
                 not_controller("The active controller does not reach a majority of the voters")
             }
             RaftError::Fatal(e) => not_controller(e.to_string()),
@@ -135,11 +138,11 @@ impl MetadataStore {
     ) -> Result<(Applied, u64), ControllerError> {
         let raft = self.raft.clone();
         let write = self.control.spawn(async move {
-            let term = raft.metrics().borrow().current_term;
+            let term = raft.metrics().borrow_watched().current_term;
             let mut written = None;
             for batch in batches {
                 written = tokio::select! {
-                    written = raft.client_write(batch) => Some(written),
+                    written = raft.client_write(Batch(batch)) => Some(written),
                     () = write_abandoned(&raft, term) => None,
                 };
                 if !matches!(&written, Some(Ok(response)) if response.data == Applied::Whole) {
@@ -154,12 +157,13 @@ impl MetadataStore {
         });
 
         let written = write.await.map_err(|e| storage_error(e.to_string()))?;
-        let written = written.ok_or_else(|| not_controller("The active controller has changed"))?;
-        match written {
+        let replaced = || not_controller("The active controller has changed");
+        match written.ok_or_else(replaced)? {
             Ok(response) => Ok((response.data, response.log_id.index)),
             Err(RaftError::APIError(ClientWriteError::ForwardToLeader(forward))) => {
                 Err(redirect_to(forward.leader_id))
             }
+            Err(RaftError::APIError(ClientWriteError::LogEntryDiscarded(_))) => Err(replaced()),
             Err(RaftError::Fatal(Fatal::Stopped)) => Err(stopping()),
             Err(e) => Err(storage_error(format!("The metadata could not be written: {e}"))),
         }
@@ -168,7 +172,7 @@ impl MetadataStore {
     /// Requests a snapshot if there are many entries to replay, or if the log is running out of files.
     pub(crate) async fn maybe_snapshot(&self) {
         let is_short_of_files = self.wal.is_short_of_files();
-        let snapshot = self.raft.metrics().borrow().snapshot;
+        let snapshot = self.raft.metrics().borrow_watched().snapshot;
         let requested = async {
             if is_short_of_files && let Some(snapshot) = snapshot {
                 self.raft.trigger().purge_log(snapshot.index).await?;
@@ -176,7 +180,7 @@ impl MetadataStore {
             if is_short_of_files || self.shared.unsaved_records() >= self.snapshot_every {
                 self.raft.trigger().snapshot().await?;
             }
-            Ok::<_, Fatal<NodeId>>(())
+            Ok::<_, Fatal<TypeConfig>>(())
         };
         if let Err(e) = requested.await {
             // The change itself has succeeded. If the quorum has stopped, `failed` reports it.
@@ -189,7 +193,7 @@ impl MetadataStore {
 /// write, and no other change could be made on this broker.
 async fn write_abandoned(raft: &Raft, term: u64) {
     let mut metrics = raft.metrics();
-    if metrics.wait_for(|metrics| metrics.current_term > term).await.is_err() {
+    if metrics.wait_until(|metrics| metrics.current_term > term).await.is_err() {
         // The quorum has stopped, so the write returns an error itself.
         std::future::pending::<()>().await;
     }

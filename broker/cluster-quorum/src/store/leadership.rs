@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use chronik_base_protocol::ids::{BrokerId, DiskUuid};
 use chronik_base_threads::lock;
-use chronik_cluster_peer::message::raft::{LogId, NodeId, Voter, broker_id as broker_id_of};
+use chronik_cluster_peer::message::raft::{LogId, NodeId, TypeConfig, Voter, broker_id as broker_id_of};
 use chronik_cluster_peer::{PeerRequest, PeerResponse};
 use chronik_logic_controller::{ControllerError, Quorum};
-use openraft::error::Fatal;
-use openraft::{RaftMetrics, ServerState};
+use openraft::async_runtime::WatchReceiver;
+use openraft::errors::Fatal;
+use openraft::{Instant, RaftMetrics, ServerState};
 use tokio::time::timeout;
 
 use super::{MetadataStore, VOTERS_LIMIT, is_former, redirect_to, stopping, storage_error};
@@ -20,17 +21,20 @@ use crate::state::QuorumState;
 /// A voter counts as caught up if it gets the committed entries within this time.
 const CATCH_UP_LIMIT: Duration = Duration::from_millis(500);
 
+/// A leader that no majority has answered for this long does not count as one.
+const CUT_OFF_AFTER: Duration = Duration::from_millis(2 * election::LEASE_MS);
+
 impl MetadataStore {
     /// Whether this broker is the active controller.
     pub fn leads(&self) -> bool {
-        self.is_leading(&self.raft.metrics().borrow())
+        self.is_leading(&self.raft.metrics().borrow_watched())
     }
 
-    fn is_leading(&self, metrics: &RaftMetrics<NodeId, Voter>) -> bool {
+    fn is_leading(&self, metrics: &RaftMetrics<TypeConfig>) -> bool {
         leads(metrics) && !self.resignation.is_silent() && self.newer_leader(metrics).is_none()
     }
 
-    fn newer_leader(&self, metrics: &RaftMetrics<NodeId, Voter>) -> Option<NodeId> {
+    fn newer_leader(&self, metrics: &RaftMetrics<TypeConfig>) -> Option<NodeId> {
         let sender = (*lock(&self.last_sender))?.leader_id;
         (sender.term > metrics.current_term).then_some(sender.node_id)
     }
@@ -43,7 +47,7 @@ impl MetadataStore {
     /// The term in which this broker is the active controller; `None` if it is not.
     pub fn leading_term(&self) -> Option<u64> {
         let metrics = self.raft.metrics();
-        let metrics = metrics.borrow();
+        let metrics = metrics.borrow_watched();
         self.is_leading(&metrics).then_some(metrics.current_term)
     }
 
@@ -51,7 +55,7 @@ impl MetadataStore {
     pub async fn deposed(&self, known: BrokerId) {
         let mut metrics = self.raft.metrics();
         let other = |leader: NodeId| broker_id_of(leader) != known;
-        if metrics.wait_for(|m| m.current_leader.is_some_and(other)).await.is_err() {
+        if metrics.wait_until(|m| m.current_leader.is_some_and(other)).await.is_err() {
             // The quorum has stopped, so this broker will not learn of another controller.
             std::future::pending().await
         }
@@ -59,7 +63,7 @@ impl MetadataStore {
 
     pub(super) fn check_leads(&self) -> Result<(), ControllerError> {
         let metrics = self.raft.metrics();
-        let metrics = metrics.borrow();
+        let metrics = metrics.borrow_watched();
         match &metrics.running_state {
             Err(Fatal::Stopped) => Err(stopping()),
             Err(e) => Err(storage_error(format!("The metadata could not be written: {e}"))),
@@ -71,7 +75,7 @@ impl MetadataStore {
     /// The active controller, if one is known.
     pub fn leader(&self) -> Option<BrokerId> {
         let metrics = self.raft.metrics();
-        let metrics = metrics.borrow();
+        let metrics = metrics.borrow_watched();
         let leader = metrics.current_leader.filter(|leader| *leader != self.me || self.is_leading(&metrics));
         self.newer_leader(&metrics).or(leader).map(broker_id_of)
     }
@@ -92,26 +96,26 @@ impl MetadataStore {
     /// so the others are behind after each change.
     pub(crate) async fn settled_quorum(&self) -> Quorum {
         let mut metrics = self.raft.metrics();
-        let committed = metrics.borrow().last_applied;
-        let settled = metrics.wait_for(|metrics| {
+        let committed = metrics.borrow_watched().last_applied;
+        let settled = metrics.wait_until(|metrics| {
             let quorum = quorum_at(metrics, committed, &self.shared.voters());
             !leads(metrics) || quorum.caught_up == quorum.voters
         });
         // Voters that take longer do not count as caught up.
         drop(timeout(CATCH_UP_LIMIT, settled).await);
-        quorum_at(&metrics.borrow(), committed, &self.shared.voters())
+        quorum_at(&metrics.borrow_watched(), committed, &self.shared.voters())
     }
 
     /// What this broker itself knows of the voters. Only the leader knows which others have all entries.
     pub fn known_quorum(&self) -> Quorum {
         let metrics = self.raft.metrics();
-        let metrics = metrics.borrow();
+        let metrics = metrics.borrow_watched();
         quorum_at(&metrics, metrics.last_applied, &self.shared.voters())
     }
 
     /// Whether this disk votes, as far as this broker knows. A disk does not inherit the vote of the one that it replaces.
     pub fn votes(&self, disk_uuid: DiskUuid) -> bool {
-        let config = self.raft.metrics().borrow().membership_config.clone();
+        let config = self.raft.metrics().borrow_watched().membership_config.clone();
         let membership = config.membership();
         let image = self.image();
         let is_it = |id, voter: &Voter| voter.disk_uuid == disk_uuid && !is_former(&image, id, voter);
@@ -123,14 +127,14 @@ impl MetadataStore {
         if !self.leads() {
             return None;
         }
-        QuorumState::of(&self.raft.metrics().borrow(), self.applied_offset(), &self.shared.voters())
+        QuorumState::of(&self.raft.metrics().borrow_watched(), self.applied_offset(), &self.shared.voters())
     }
 }
 
 /// The voters, and those of them that are known to have the entry `committed`. While the voters change, none counts as caught up,
 /// so that none is stopped: the quorum then needs a majority of the old ones, and of the new ones.
 fn quorum_at(
-    metrics: &RaftMetrics<NodeId, Voter>,
+    metrics: &RaftMetrics<TypeConfig>,
     committed: Option<LogId>,
     applied_voters: &BTreeSet<NodeId>,
 ) -> Quorum {
@@ -152,9 +156,9 @@ fn quorum_at(
 
 /// Whether these are the metrics of a leader that still reaches a majority. openraft's own answer does not change until the
 /// leader hears of another.
-fn leads(metrics: &RaftMetrics<NodeId, Voter>) -> bool {
+fn leads(metrics: &RaftMetrics<TypeConfig>) -> bool {
     let is_alone = metrics.membership_config.membership().voter_ids().all(|voter| voter == metrics.id);
-    let is_cut_off = metrics.millis_since_quorum_ack.is_some_and(|ms| ms > 2 * election::LEASE_MS);
+    let is_cut_off = metrics.last_quorum_acked.is_some_and(|acked| acked.elapsed() > CUT_OFF_AFTER);
     metrics.state == ServerState::Leader && (is_alone || !is_cut_off)
 }
 
@@ -170,11 +174,11 @@ mod tests {
     #[test]
     fn a_departing_voter_is_listed_until_its_removal_is_applied() {
         let (old, new) = (BTreeSet::from([1]), BTreeSet::from([2]));
-        let at = |index| Some(LogId { index, ..LogId::default() });
+        let at = |index| Some(openraft::testing::log_id::<TypeConfig>(0, 0, index));
         let mut metrics = RaftMetrics::new_initial(1);
         metrics.state = ServerState::Leader;
         metrics.membership_config =
-            Arc::new(StoredMembership::new(at(5), Membership::new(vec![new.clone()], None)));
+            Arc::new(StoredMembership::new(at(5), Membership::new_with_defaults(vec![new.clone()], [])));
 
         metrics.last_applied = at(4);
         assert_eq!(

@@ -18,23 +18,26 @@ use arc_swap::ArcSwap;
 use chronik_base_protocol::ids::{BrokerId, DiskUuid};
 use chronik_base_threads::lock;
 use chronik_cluster_peer::Peers;
-use chronik_cluster_peer::message::raft::{NodeId, Raft, Vote, broker_id as broker_id_of};
+use chronik_cluster_peer::message::raft::{NodeId, Vote, broker_id as broker_id_of};
 use chronik_logic_controller::{ControllerError, ProducerIdBlock, Registration};
 use chronik_logic_data::balance::Usage;
 use chronik_logic_data::metadata::tier::Restore;
 use chronik_logic_data::metadata::{LocalConfig, MetadataImage};
 pub(super) use exclusion::{is_former, is_replaced};
 use kafka_protocol::error::ResponseError;
+use openraft::async_runtime::WatchReceiver;
 use thiserror::Error;
 use tokio::runtime::Handle;
 use tokio::sync::Mutex;
 use tokio::task::JoinSet;
 
+use super::Raft;
 use super::joining::JoinError;
 use super::log::{LogError, LogStore};
 use super::machine::{Publisher, Shared};
 use super::resignation::Resignation;
 use super::snapshot::{SnapshotDir, SnapshotError};
+use super::snapshot_transfer::Incoming;
 use super::wal::MetaWal;
 
 /// The pause between attempts.
@@ -130,6 +133,7 @@ pub struct MetadataStore {
     /// the term of which this broker has applied all earlier entries, if it leads.
     deciding: Arc<Mutex<Option<u64>>>,
     snapshots: SnapshotDir,
+    incoming_snapshot: StdMutex<Incoming>,
     wal: Arc<dyn MetaWal>,
     producer_ids: Mutex<ProducerIdBlock>,
     /// When the last successful [`MetadataStore::refresh`] began. Held during one.

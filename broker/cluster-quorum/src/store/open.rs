@@ -7,14 +7,13 @@ use std::time::Duration;
 
 use chronik_base_protocol::ids::{BrokerId, DiskUuid, ProducerId};
 use chronik_base_threads::lock;
-use chronik_cluster_peer::message::raft::{
-    Membership, NodeId, Raft, Vote, Voter, broker_id as broker_id_of, node_id,
-};
+use chronik_cluster_peer::message::raft::{Membership, NodeId, Voter, broker_id as broker_id_of, node_id};
 use chronik_cluster_peer::{PEER_LISTENER, Part, Peers};
 use chronik_logic_controller::{BrokerAnswer, BrokerRequest, ProducerIdBlock};
 use chronik_logic_data::balance::Usage;
 use chronik_logic_data::feature_level::FEATURE_LEVEL;
 use chronik_logic_data::metadata::{Listener, LocalConfig, MetadataImage, MetadataLimits, MetadataRecord};
+use openraft::async_runtime::WatchReceiver;
 use openraft::{Config, SnapshotPolicy};
 use tokio::runtime::Handle;
 use tokio::sync::Mutex;
@@ -24,12 +23,12 @@ use super::{MetadataStore, QuorumError, QuorumOptions, RETRY};
 use crate::joining::check_seeds;
 use crate::log::LogStore;
 use crate::machine::{Machine, Shared};
-use crate::network::{Network, follow_newer_votes};
+use crate::network::Network;
 use crate::resignation::Resignation;
 use crate::snapshot::SnapshotDir;
 use crate::waiting::WaitLog;
 use crate::wal::{MemoryWal, MetaWal, Replayed};
-use crate::{election, members, missing_snapshot};
+use crate::{Raft, election, members, missing_snapshot};
 
 /// If the only voter does not become leader within this time, the start fails.
 const LEAD_TIMEOUT: Duration = Duration::from_secs(30);
@@ -41,7 +40,6 @@ const ANNOUNCE_AGAIN: Duration = Duration::from_secs(5);
 /// A part of a snapshot must be answered within this time, and the last part when the snapshot is installed.
 /// Unit tests have small snapshots, and drop requests to isolate a member.
 const SNAPSHOT_LIMIT_MS: u64 = if cfg!(test) { 5_000 } else { 30_000 };
-const SNAPSHOT_PART_BYTES: u64 = 1 << 20;
 
 fn names(membership: &Membership) -> String {
     let voters = membership.voter_ids().map(|id| broker_id_of(id).to_string());
@@ -143,8 +141,10 @@ fn raft_config(options: &QuorumOptions) -> Result<Arc<Config>, QuorumError> {
         election_timeout_max: election::LEASE_MS,
         // See the module `election`.
         enable_elect: false,
+        enable_leader_restore: Some(false),
+        // A member's log is shorter than it has reported if its disk was restored from a snapshot.
+        allow_log_reversion: Some(true),
         install_snapshot_timeout: SNAPSHOT_LIMIT_MS,
-        snapshot_max_chunk_size: SNAPSHOT_PART_BYTES,
         snapshot_policy: SnapshotPolicy::LogsSinceLast(options.snapshot_every.max(1)),
         max_in_snapshot_log_to_keep: match options.peers {
             Some(_) => options.snapshot_every / QuorumOptions::KEPT_DIVISOR,
@@ -228,14 +228,7 @@ impl MetadataStore {
         let shared = machine.shared();
         let config = raft_config(options)?;
         let resignation = Arc::new(Resignation::default());
-        // On this channel, the network passes the newer votes that members report to `follow_newer_votes`.
-        let (newer_vote, newer_votes) = tokio::sync::watch::channel(Vote::default());
-        let network = Network {
-            peers: options.peers.clone(),
-            resignation: resignation.clone(),
-            newer_vote,
-            log: log.clone(),
-        };
+        let network = Network { peers: options.peers.clone(), resignation: resignation.clone() };
 
         let control = options.peers.as_ref().map_or_else(Handle::current, |peers| peers.control().clone());
         // openraft spawns all its tasks on the runtime that creates it. With peers, that must be the control thread's.
@@ -251,6 +244,7 @@ impl MetadataStore {
             control,
             deciding: Arc::default(),
             snapshots: dir,
+            incoming_snapshot: StdMutex::default(),
             wal,
             // The block is empty: no producer ids are reserved yet.
             producer_ids: Mutex::new(ProducerIdBlock { first: ProducerId(0), count: 0 }),
@@ -264,7 +258,6 @@ impl MetadataStore {
         });
 
         if let Some(peers) = &options.peers {
-            store.spawn(follow_newer_votes(store.raft.clone(), newer_votes));
             // From here on the other members are answered, so that they can elect a leader.
             peers.services().register(Part::Metadata, &store);
         }
@@ -311,8 +304,8 @@ impl MetadataStore {
         if role == Role::Founder {
             let voters = BTreeMap::from([(self.me, Voter { disk_uuid: options.disk_uuid })]);
             self.raft.initialize(voters).await.map_err(failed)?;
-        } else if self.raft.metrics().borrow().current_leader != Some(self.me) {
-            self.raft.trigger().elect().await.map_err(failed)?;
+        } else {
+            election::start_election(&self.raft).await.map_err(failed)?;
         }
         let wait = self.raft.wait(Some(LEAD_TIMEOUT));
         wait.current_leader(self.me, "the only voter leads").await.map_err(failed)?;
@@ -362,7 +355,8 @@ impl MetadataStore {
                 if let Some(peers) = &self.peers {
                     let why = format!("{e}{}", peers.connection_errors());
                     if waiting.is_due(&why) {
-                        let voters = names(self.raft.metrics().borrow().membership_config.membership());
+                        let voters =
+                            names(self.raft.metrics().borrow_watched().membership_config.membership());
                         tracing::info!("waiting for the metadata quorum (brokers {voters}): {why}");
                     }
                     // The others may know this broker by another address.
@@ -395,7 +389,7 @@ impl MetadataStore {
     /// again and again must not fill its disk.
     async fn release_files(&self) -> Result<(), QuorumError> {
         let upto = self.applied_offset();
-        let is_released = || self.raft.metrics().borrow().purged.is_some_and(|id| id.index >= upto);
+        let is_released = || self.raft.metrics().borrow_watched().purged.is_some_and(|id| id.index >= upto);
         // Repeated, because openraft forgets a purge that it has postponed as a leader when it is deposed.
         let released = async {
             while self.wal.is_short_of_files() && !is_released() {

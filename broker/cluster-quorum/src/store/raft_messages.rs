@@ -1,10 +1,11 @@
 //! Passes the Raft messages of other members to openraft.
 
+use chronik_base_threads::lock;
 use chronik_cluster_peer::ServiceError;
-use chronik_cluster_peer::message::quorum::{QuorumRequest, QuorumResponse};
+use chronik_cluster_peer::message::quorum::{AppendResponse, QuorumRequest, QuorumResponse, SnapshotPart};
 use chronik_cluster_peer::message::raft::{NodeId, TypeConfig, Vote, broker_id as broker_id_of};
 use openraft::LogIdOptionExt;
-use openraft::raft::{AppendEntriesRequest, InstallSnapshotRequest};
+use openraft::raft::{AppendEntriesRequest, AppendError, VoteRequest};
 
 use super::MetadataStore;
 use crate::election;
@@ -31,14 +32,19 @@ impl MetadataStore {
             QuorumRequest::Append(rpc) => {
                 check_continuous(&rpc)?;
                 self.record_sender(rpc.vote);
-                raft.append_entries(rpc).await.map(QuorumResponse::Append).map_err(ServiceError::refused)
+                let response = match raft.append_entries(rpc).await.map_err(ServiceError::refused)? {
+                    Ok(_) => AppendResponse::Success,
+                    Err(AppendError::Conflict { .. }) => AppendResponse::Conflict,
+                    Err(AppendError::HigherVote(vote)) => AppendResponse::HigherVote(vote),
+                };
+                Ok(QuorumResponse::Append(response))
             }
-            QuorumRequest::Vote(rpc) => {
-                raft.vote(rpc).await.map(QuorumResponse::Vote).map_err(ServiceError::refused)
+            QuorumRequest::Vote { vote, last_log_id } => {
+                let response = raft.vote(VoteRequest::new(vote, last_log_id)).await;
+                response.map(QuorumResponse::Vote).map_err(ServiceError::refused)
             }
-            QuorumRequest::Snapshot { vote, meta, offset, data, done } => {
-                let rpc = InstallSnapshotRequest { vote, meta, offset, data: data.0.into(), done };
-                raft.install_snapshot(rpc).await.map(QuorumResponse::Snapshot).map_err(ServiceError::refused)
+            QuorumRequest::Snapshot(part) => {
+                Ok(QuorumResponse::Snapshot { vote: self.receive_snapshot(part).await? })
             }
             QuorumRequest::MayElect { from, last_log_id } => {
                 let peers = self.peers.as_ref();
@@ -46,6 +52,21 @@ impl MetadataStore {
                 Ok(QuorumResponse::MayElect(may))
             }
         }
+    }
+
+    /// Installs the snapshot when its last part has arrived. Returns this member's vote.
+    async fn receive_snapshot(&self, part: SnapshotPart) -> Result<Vote, ServiceError> {
+        let leader = part.vote;
+        let own =
+            self.raft.with_raft_state(|state| *state.vote_ref()).await.map_err(ServiceError::refused)?;
+        // A deposed leader must not interrupt its successor's snapshot.
+        if leader < own {
+            return Ok(own);
+        }
+
+        let Some(snapshot) = lock(&self.incoming_snapshot).add(part)? else { return Ok(own) };
+        let installed = self.raft.install_full_snapshot(leader, snapshot).await;
+        Ok(installed.map_err(ServiceError::refused)?.vote)
     }
 
     /// Remembers the newest leader that has sent entries.
@@ -58,11 +79,33 @@ impl MetadataStore {
     }
 }
 
-/// Refuses entries that do not follow the request's previous one. They come from a deposed leader whose log was purged
-/// meanwhile. openraft would store them, and leave a gap in the log.
+/// Refuses entries that do not follow the request's previous one. They come from a deposed leader of a version before
+/// 0.3.0 whose log was purged meanwhile. openraft would store them, and leave a gap in the log.
 fn check_continuous(rpc: &AppendEntriesRequest<TypeConfig>) -> Result<(), ServiceError> {
     if rpc.entries.first().is_some_and(|first| first.log_id.index != rpc.prev_log_id.next_index()) {
         return Err(ServiceError::refused("the log entries do not follow the request's previous log id"));
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use openraft::testing::blank_ent;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_member_refuses_entries_that_would_leave_a_gap() {
+        let store = MetadataStore::in_memory(Arc::default(), "cluster").await.unwrap();
+        let request = QuorumRequest::Append(AppendEntriesRequest {
+            vote: Vote::new_committed(9, 2),
+            prev_log_id: store.log.last(),
+            entries: vec![blank_ent::<TypeConfig>(9, 2, 100)],
+            leader_commit: None,
+        });
+        assert!(store.answer_member(store.me, request).await.is_err());
+        assert!(store.leading_term().is_some(), "the request has had no effect");
+    }
 }

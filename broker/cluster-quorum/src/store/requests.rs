@@ -11,6 +11,7 @@ use chronik_logic_controller::{
 use chronik_logic_data::log::LINKED_PRODUCER_IDS;
 use chronik_logic_data::metadata::MetadataImage;
 use kafka_protocol::error::ResponseError;
+use openraft::async_runtime::WatchReceiver;
 use tokio::time::{sleep, timeout};
 
 use super::{InDoubt, MetadataStore, RETRY, VOTERS_LIMIT, not_controller};
@@ -221,7 +222,7 @@ impl MetadataStore {
             peers.learn(join.broker_id, &join.address);
         }
         let id = node_id(join.broker_id, generation);
-        let membership = self.raft.metrics().borrow().membership_config.clone();
+        let membership = self.raft.metrics().borrow_watched().membership_config.clone();
         if membership.membership().get_node(&id).is_some() {
             return Ok(());
         }

@@ -11,6 +11,7 @@ use chronik_logic_data::feature_level::FEATURE_LEVEL;
 use chronik_logic_data::metadata::{ConfigResource, MetadataImage, MetadataRecord};
 use kafka_protocol::error::ResponseError;
 use openraft::ChangeMembers;
+use openraft::async_runtime::WatchReceiver;
 
 use crate::testing::{Node, SESSION_MS, cluster, cluster_with, until};
 use crate::*;
@@ -30,7 +31,7 @@ async fn three_with(session_ms: i64) -> [Node; 3] {
     let nodes = cluster_with(session_ms).await;
     // The change of the voters has a first and a second half.
     let votes = |node: &Node| {
-        let membership = node.store().raft.metrics().borrow().membership_config.clone();
+        let membership = node.store().raft.metrics().borrow_watched().membership_config.clone();
         matches!(&membership.membership().get_joint_config()[..], [voters] if voters.len() == 3)
     };
     until("all three vote", || nodes.iter().all(votes)).await;
@@ -119,7 +120,7 @@ async fn the_decision_of_an_isolated_controller_does_not_count() {
     // Others may have decided since: an answer without a change could be outdated, too.
     let nothing: Result<(), _> = store.change(|_| Ok((Vec::new(), ()))).await;
     assert_eq!(nothing.unwrap_err().code, ResponseError::NotController);
-    let written = || nodes[old].store().raft.metrics().borrow().last_log_index;
+    let written = || nodes[old].store().raft.metrics().borrow_watched().last_log_index;
     let before = written();
     let lonely = MetadataRecord::Topic { name: "lonely".to_string(), topic_id: TopicId::default() };
     let change = tokio::spawn(async move {
@@ -236,7 +237,7 @@ async fn two_survivors_do_not_tie_for_ever() {
     let survivors = [(lost + 1) % 3, (lost + 2) % 3];
     for round in 0..5 {
         for survivor in survivors {
-            nodes[survivor].store().raft.trigger().elect().await.unwrap();
+            nodes[survivor].store().raft.trigger().elect(false).await.unwrap();
         }
         define(&nodes[survivors[round % 2]], &format!("after-{round}")).await;
     }
@@ -384,7 +385,7 @@ async fn a_new_broker_on_a_slow_link_gets_its_metadata_once() {
 async fn new_voters_count_only_when_their_change_is_complete() {
     let nodes = cluster::<2>().await;
     let store = nodes[0].store().clone();
-    let both = store.raft.metrics().borrow().membership_config.nodes().map(|(id, _)| *id).collect();
+    let both = store.raft.metrics().borrow_watched().membership_config.nodes().map(|(id, _)| *id).collect();
     let voters = || store.quorum_state().map(|state| state.voters.len());
     assert_eq!((voters(), store.known_quorum().caught_up), (Some(1), vec![BrokerId(1)]));
 
