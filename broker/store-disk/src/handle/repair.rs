@@ -13,6 +13,7 @@ use chronik_logic_data::replication::{RepairAnswer, RepairRequest, SourceLog};
 use crate::handle::PartitionHandle;
 use crate::partition::repair::source::SourceError;
 use crate::partition::{Partition, ReadBytes};
+use crate::upkeep::rebuild::read_behind_damage;
 
 /// The maximum size of an answer, unless its only batch is larger.
 const ANSWER_BYTES: usize = 1 << 20;
@@ -56,13 +57,7 @@ async fn read_for_fenced(
     let epoch = partition.status().epoch_at(offsets.start);
 
     let wanted = offsets.start..offsets.end.min(end);
-    let mut read = ReadBytes::default();
-    if !wanted.is_empty() {
-        match partition.reader().read_even_if_fenced(wanted.start, wanted.end, ANSWER_BYTES).await {
-            Ok(found) => read = found,
-            Err(e) => tracing::debug!(partition = partition.name(), "a fenced replica gets no records: {e}"),
-        }
-    }
+    let batches = if wanted.is_empty() { Vec::new() } else { read_intact(&partition, wanted).await? };
 
     // Only a request without offsets asks who may have the records.
     let holes = if offsets.is_empty() {
@@ -79,10 +74,25 @@ async fn read_for_fenced(
 
     let is_damaged = !source.is_healthy || partition.status().is_incomplete() || !partition.is_open();
     Ok(RepairAnswer {
-        batches: Blob(read.pieces.concat().into()),
+        batches: Blob(batches.into()),
         cleaned_to: (source.cleaned_to, source.cleaned_to),
         log: Some(SourceLog { end, epoch, is_damaged, holes }),
     })
+}
+
+/// The first of the `wanted` batches that are intact here.
+async fn read_intact(partition: &Arc<Partition>, wanted: Range<Offset>) -> Result<Vec<u8>, SourceError> {
+    match partition.reader().read_even_if_fenced(wanted.start, wanted.end, ANSWER_BYTES).await {
+        Ok(read) => Ok(read.pieces.concat()),
+        Err(e) => {
+            tracing::debug!(
+                partition = partition.name(),
+                "searching behind damage for a fenced replica: {e}"
+            );
+            let this = partition.clone();
+            Ok(partition.disk.readers.run(move || read_behind_damage(&this, wanted, ANSWER_BYTES)).await?)
+        }
+    }
 }
 
 /// The recorded holes, except those that can be read from `from` on. A file may have been unreadable for one start, and only the

@@ -89,6 +89,11 @@ impl Rebuilding<'_> {
         })
     }
 
+    /// Also of a log that another replica can replace.
+    pub fn loss(self) -> Option<Loss> {
+        self.partition.state().log.loss().cloned()
+    }
+
     /// Blocks.
     pub fn files(self) -> io::Result<Files> {
         let segments = &self.partition.on_disk().segments;

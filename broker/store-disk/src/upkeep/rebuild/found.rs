@@ -122,7 +122,7 @@ impl Found {
         part: Cursor,
     ) -> io::Result<()> {
         let path: Arc<Path> = path.into();
-        let damaged_offsets = each_intact(partition, &path, part, &mut |at, header| {
+        let damaged_offsets = each_intact(partition, &path, part, &mut |at, header, _| {
             if has_recorded_epoch(damaged, header) {
                 self.add(&path, at, header);
             } else {
@@ -151,7 +151,7 @@ impl Found {
 
         let path: Arc<Path> = path.into();
         let part = Cursor { at: from, next: 0, end, end_offset: Offset::MAX, is_dense: false };
-        let searched = each_intact(partition, &path, part, &mut |at, header| {
+        let searched = each_intact(partition, &path, part, &mut |at, header, _| {
             // Nothing vouches for an unlisted segment, so it is checked like another replica.
             let is_same = match kind {
                 Loose::Replayed | Loose::Fetched => has_recorded_epoch(damaged, header),
@@ -211,7 +211,7 @@ impl Found {
 }
 
 /// The parts of a segment between those of the `starts` that lie within it.
-fn split_at(whole: Cursor, starts: &[SegmentsEnd]) -> Vec<Cursor> {
+pub fn split_at(whole: Cursor, starts: &[SegmentsEnd]) -> Vec<Cursor> {
     let mut parts = Vec::new();
     let mut rest = whole;
     for start in starts {
@@ -267,11 +267,11 @@ fn length_of(path: &Path) -> io::Result<u64> {
 }
 
 /// Calls `each` with the position of every intact batch in a part of a file. Returns the offsets of the damaged ones.
-fn each_intact(
+pub fn each_intact(
     partition: &Partition,
     path: &Path,
     part: Cursor,
-    each: &mut dyn FnMut(u64, &BatchHeader),
+    each: &mut dyn FnMut(u64, &BatchHeader, &Bytes),
 ) -> io::Result<Vec<Range<Offset>>> {
     // First the damage, since a batch may turn out to have a wrong offset only by the next one.
     let damaged = verify_part(path, part, &mut |_, _| check_running(partition))?.damaged;
@@ -285,8 +285,8 @@ fn each_intact(
     stretches.push(rest);
 
     for stretch in stretches.into_iter().filter(|stretch| stretch.at < stretch.end) {
-        let damage = walk_part(path, stretch, &mut |at, header, _| {
-            each(at, header);
+        let damage = walk_part(path, stretch, &mut |at, header, batch| {
+            each(at, header, batch);
             io::Result::Ok(true)
         })?;
         if let Some(damage) = damage {

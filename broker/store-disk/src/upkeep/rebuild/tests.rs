@@ -408,3 +408,29 @@ fn a_replica_whose_file_is_readable_again_does_not_deny_its_records() {
     fixture.storage.restart();
     assert_eq!(holes(&fixture), [0..1, 4..5]);
 }
+
+#[test]
+fn another_fenced_replica_gets_the_batches_behind_damage() {
+    const LENGTH_AT: usize = 8;
+    let damages: [fn(&mut Fixture); 2] = [
+        |fixture| fixture.edit_segment(|content| content[LENGTH_AT + 3] ^= 1),
+        |fixture| fixture.flip_in_segment("<lost>"),
+    ];
+    for damage in damages {
+        let mut fixture = Fixture::new();
+        for value in ["<lost>", "<second>", "<third>"] {
+            fixture.write(large(BatchBuilder::new(), value));
+        }
+        damage(&mut fixture);
+        fixture.crash();
+
+        for (offsets, expected) in [(0..3, &[1, 2][..]), (1..2, &[1]), (2..3, &[2]), (0..1, &[])] {
+            let request =
+                RepairRequest { partition: fixture.id, offsets, is_whole_copy: false, is_fenced: true };
+            let answer = fixture.storage.runtime.block_on(read_for_repair(fixture.partition(), request));
+            let batches = chronik_client::batches(answer.unwrap().batches.0);
+            let found: Vec<Offset> = batches.map(|batch| batch.unwrap().next_offset - 1).collect();
+            assert_eq!(found, expected);
+        }
+    }
+}
