@@ -19,7 +19,7 @@ use super::table::{columns, grouped};
 const EXPECTED: Counts = Counts { instructions: 13_850.0, system_calls: 2.0, allocations: 6.2 };
 const TOLERANCE: f64 = 1.05;
 /// The function in which a connection's requests are read, handled and answered.
-const CONNECTION: &str = "chronik_server_kafka::net::connection::serve_requests::{{closure}}";
+const CONNECTION: &str = "chronik_server_kafka::net::connection::serve_requests::{closure#0}";
 /// `chronik bench` asks each broker whether it is optimised. That costs as much as a hundred Produce requests, and is not counted.
 const DESCRIBE_CONFIGS: &str = "chronik_server_kafka::api::admin::describe_configs::serve";
 /// The functions of libc that use a socket, a file or a timer. Callgrind's own count has the clock, and depends on how it runs threads.
