@@ -214,7 +214,9 @@ pub(super) const LOADS: &[Load] = &[
     Load { name: "gp3-1-large", ..written_once(ON_GP3, &[ONCE], 40) },
     Load { name: "gp3-1-large-alone", ..written_once(alone(ON_GP3), &[ONCE], 0) },
     Load { name: "gp3-1-commits", quiet: None, ..written_once(ON_GP3, &[ONCE], 40) },
-    Load { name: "gp3-1-weights", bulk: &WEIGHED, ..ON_GP3 },
+    Load { name: "gp3-1-weights-twice", bulk: &WEIGHED, settings: FIXED_THRESHOLD, ..ON_GP3 },
+    // The seed decides for how long the threshold is low, and with that the p99: from 11 to 44 ms.
+    Load { name: "gp3-1-weights", bulk: &WEIGHED, promises: promises(0.4, 50), ..ON_GP3 },
     Load { name: "gp3-1-weights-alone", bulk: &WEIGHED, warm_up: ms(5_000), ..alone(ON_GP3) },
     // Weights apply only where batches wait, and the queue has room for many runs that bypass the log.
     Load {
