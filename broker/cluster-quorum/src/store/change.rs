@@ -14,11 +14,13 @@ use chronik_logic_data::simulated_bug;
 use kafka_protocol::error::ResponseError;
 use openraft::ReadPolicy;
 use openraft::async_runtime::WatchReceiver;
-use openraft::errors::{ClientWriteError, Fatal, LinearizableReadError, RaftError};
+use openraft::errors::{ClientWriteError, Fatal, ForwardReason, LinearizableReadError, RaftError};
+use openraft::raft::ClientWriteResponse;
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::sleep;
 
-use super::{MetadataStore, not_controller, redirect_to, stopping, storage_error};
+use super::leadership::leads;
+use super::{MetadataStore, RETRY, not_controller, redirect_to, stopping, storage_error};
 use crate::Raft;
 
 /// How long the answer to a write may take after the next leader was elected.
@@ -104,9 +106,7 @@ impl MetadataStore {
             RaftError::APIError(LinearizableReadError::ForwardToLeader(forward)) => {
                 redirect_to(forward.leader_id)
             }
-            RaftError::APIError(LinearizableReadError::QuorumNotEnough(_)) => {
-                not_controller("The active controller does not reach a majority of the voters")
-            }
+            RaftError::APIError(LinearizableReadError::QuorumNotEnough(_)) => cut_off(),
             RaftError::Fatal(e) => not_controller(e.to_string()),
         })
     }
@@ -142,7 +142,7 @@ impl MetadataStore {
             let mut written = None;
             for batch in batches {
                 written = tokio::select! {
-                    written = raft.client_write(Batch(batch)) => Some(written),
+                    written = write_while_leading(&raft, Batch(batch)) => Some(written),
                     () = write_abandoned(&raft, term) => None,
                 };
                 if !matches!(&written, Some(Ok(response)) if response.data == Applied::Whole) {
@@ -157,13 +157,13 @@ impl MetadataStore {
         });
 
         let written = write.await.map_err(|e| storage_error(e.to_string()))?;
-        let replaced = || not_controller("The active controller has changed");
-        match written.ok_or_else(replaced)? {
+        let written = written.ok_or_else(|| not_controller("The active controller has changed"))?;
+        match written {
             Ok(response) => Ok((response.data, response.log_id.index)),
-            Err(RaftError::APIError(ClientWriteError::ForwardToLeader(forward))) => {
-                Err(redirect_to(forward.leader_id))
-            }
-            Err(RaftError::APIError(ClientWriteError::LogEntryDiscarded(_))) => Err(replaced()),
+            Err(e) if is_lease_expired(&e) => Err(cut_off()),
+            Err(RaftError::APIError(
+                ClientWriteError::ForwardToLeader(forward) | ClientWriteError::LogEntryDiscarded(forward),
+            )) => Err(redirect_to(forward.leader_id)),
             Err(RaftError::Fatal(Fatal::Stopped)) => Err(stopping()),
             Err(e) => Err(storage_error(format!("The metadata could not be written: {e}"))),
         }
@@ -189,7 +189,31 @@ impl MetadataStore {
     }
 }
 
-/// Resolves some time after the term of a write has ended. If the next leader sends a snapshot, openraft never answers the
+type WriteError = RaftError<TypeConfig, ClientWriteError<TypeConfig>>;
+
+fn cut_off() -> ControllerError {
+    not_controller("The active controller does not reach a majority of the voters")
+}
+
+/// Whether openraft has refused a write, without appending it, because no majority has answered within the lease.
+fn is_lease_expired(e: &WriteError) -> bool {
+    matches!(e.api_error(), Some(ClientWriteError::ForwardToLeader(to)) if to.reason == ForwardReason::LeaseExpired)
+}
+
+/// Waits for a majority as long as this broker counts as the leader, which begins before its lease and lasts longer.
+async fn write_while_leading(
+    raft: &Raft,
+    batch: Batch,
+) -> Result<ClientWriteResponse<TypeConfig>, WriteError> {
+    loop {
+        match raft.client_write(batch.clone()).await {
+            Err(e) if is_lease_expired(&e) && leads(&raft.metrics().borrow_watched()) => sleep(RETRY).await,
+            written => return written,
+        }
+    }
+}
+
+/// Resolves some time after the term of a write has ended. Until the next leader's log arrives, openraft does not answer the
 /// write, and no other change could be made on this broker.
 async fn write_abandoned(raft: &Raft, term: u64) {
     let mut metrics = raft.metrics();

@@ -156,7 +156,7 @@ fn quorum_at(
 
 /// Whether these are the metrics of a leader that still reaches a majority. openraft's own answer does not change until the
 /// leader hears of another.
-fn leads(metrics: &RaftMetrics<TypeConfig>) -> bool {
+pub(super) fn leads(metrics: &RaftMetrics<TypeConfig>) -> bool {
     let is_alone = metrics.membership_config.membership().voter_ids().all(|voter| voter == metrics.id);
     let is_cut_off = metrics.last_quorum_acked.is_some_and(|acked| acked.elapsed() > CUT_OFF_AFTER);
     metrics.state == ServerState::Leader && (is_alone || !is_cut_off)

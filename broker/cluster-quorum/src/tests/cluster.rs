@@ -10,8 +10,8 @@ use chronik_logic_controller::{BrokerAnswer, BrokerRequest, ControllerError, Dis
 use chronik_logic_data::feature_level::FEATURE_LEVEL;
 use chronik_logic_data::metadata::{ConfigResource, MetadataImage, MetadataRecord};
 use kafka_protocol::error::ResponseError;
-use openraft::ChangeMembers;
 use openraft::async_runtime::WatchReceiver;
+use openraft::{ChangeMembers, Instant as _};
 
 use crate::testing::{Node, SESSION_MS, cluster, cluster_with, until};
 use crate::*;
@@ -136,6 +136,31 @@ async fn the_decision_of_an_isolated_controller_does_not_count() {
     agree(&nodes).await;
     let image = nodes[old].image();
     assert!(image.wal_profile("one").is_some() && image.topic("lonely").is_none());
+}
+
+/// The voters may only be pausing.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_change_waits_for_the_voters_as_long_as_the_controller_leads() {
+    // No session ends, since a change that fences a broker would wait for a majority, and hold up this one.
+    let nodes = three_with(600_000).await;
+    let first = leader(&nodes).await;
+    let store = nodes[first].store();
+    define(&nodes[first], "earlier").await;
+    agree(&nodes).await;
+    for node in &nodes {
+        node.peers().isolated.store(true, Ordering::SeqCst);
+    }
+    let is_lease_over = || {
+        let answered = store.raft.metrics().borrow_watched().last_quorum_acked;
+        answered.is_some_and(|at| at.elapsed() > Duration::from_millis(election::LEASE_MS))
+    };
+    until("the lease is over", is_lease_over).await;
+
+    let topic = MetadataRecord::Topic { name: "late".to_string(), topic_id: TopicId::default() };
+    let change = store.change(|_| Ok((vec![topic.clone()], ())));
+    let refused = tokio::time::timeout(Duration::from_secs(60), change).await.unwrap().unwrap_err();
+    assert_eq!(refused.code, ResponseError::NotController);
+    assert!(!store.leads());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
