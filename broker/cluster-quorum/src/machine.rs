@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use bytes::Bytes;
 use chronik_base_threads::lock;
 use chronik_cluster_peer::message::raft::{
     Applied, Batch, Entry, LogId, NodeId, SnapshotMeta, StoredMembership, TypeConfig,
@@ -25,10 +26,10 @@ use super::snapshot::{self, SnapshotDir, SnapshotError};
 /// quorum.
 pub type Publisher = Box<dyn Fn(&Arc<MetadataImage>, &Changes) + Send + Sync>;
 
-pub type Snapshot = openraft::alias::SnapshotOf<TypeConfig, Vec<u8>>;
+pub type Snapshot = openraft::alias::SnapshotOf<TypeConfig, Bytes>;
 
-/// The newest snapshot, kept in memory for openraft.
-type CurrentSnapshot = Arc<Mutex<Option<(SnapshotMeta, Vec<u8>)>>>;
+/// The newest snapshot, kept in memory for openraft, which asks for it with each attempt to reach a member that needs it.
+type CurrentSnapshot = Arc<Mutex<Option<(SnapshotMeta, Bytes)>>>;
 
 /// What the state machine shares with the [`MetadataStore`](super::MetadataStore).
 pub struct Shared {
@@ -125,7 +126,7 @@ impl Machine {
             None => (SnapshotMeta::default(), MetadataImage::empty(local.clone()), None),
             Some(bytes) => {
                 let (meta, image) = snapshot::decode(&bytes, local.clone())?;
-                (meta.clone(), image, Some((meta, bytes)))
+                (meta.clone(), image, Some((meta, bytes.into())))
             }
         };
         let shared = Shared::new(image);
@@ -161,9 +162,9 @@ impl Machine {
     }
 
     /// Decodes the leader's snapshot, and writes it.
-    async fn save(&self, meta: &SnapshotMeta, bytes: Vec<u8>) -> io::Result<MetadataImage> {
+    async fn save(&self, meta: &SnapshotMeta, bytes: Bytes) -> io::Result<MetadataImage> {
         let (_, image) = snapshot::decode(&bytes, self.local.clone()).map_err(io::Error::other)?;
-        let bytes = write(self.dir.clone(), meta.clone(), bytes, OnFullDisk::Fail).await?;
+        write(self.dir.clone(), meta.clone(), bytes.clone(), OnFullDisk::Fail).await?;
         keep_newer(&self.current, &self.saved, meta, &bytes);
         Ok(image)
     }
@@ -203,10 +204,10 @@ impl Machine {
 }
 
 /// Keeps the newer one of two snapshots: one that was being built may be finished after a newer one has arrived.
-fn keep_newer(current: &CurrentSnapshot, saved: &watch::Sender<Saved>, meta: &SnapshotMeta, bytes: &[u8]) {
+fn keep_newer(current: &CurrentSnapshot, saved: &watch::Sender<Saved>, meta: &SnapshotMeta, bytes: &Bytes) {
     let mut current = lock(current);
     if current.as_ref().is_none_or(|(known, _)| known.last_log_id <= meta.last_log_id) {
-        *current = Some((meta.clone(), bytes.to_vec()));
+        *current = Some((meta.clone(), bytes.clone()));
         saved.send_modify(|saved| {
             if let Ok(last) = saved {
                 *last = meta.last_log_id;
@@ -227,14 +228,13 @@ enum OnFullDisk {
     Fail,
 }
 
-/// Writes a snapshot on a thread for blocking I/O. Returns `bytes` unchanged, so that the caller needs no copy of them.
+/// Writes a snapshot on a thread for blocking I/O.
 async fn write(
     dir: SnapshotDir,
     meta: SnapshotMeta,
-    bytes: Vec<u8>,
+    bytes: Bytes,
     on_full_disk: OnFullDisk,
-) -> io::Result<Vec<u8>> {
-    let bytes = Arc::new(bytes);
+) -> io::Result<()> {
     let mut is_logged = false;
     loop {
         // The permit allows one write at a time. There is none once the directory is closed.
@@ -258,10 +258,7 @@ async fn write(
                 }
                 tokio::time::sleep(FULL_DISK_RETRY).await;
             }
-            written => {
-                written.map_err(io::Error::other)?;
-                return Ok(Arc::unwrap_or_clone(bytes));
-            }
+            written => return written.map_err(io::Error::other),
         }
     }
 }
@@ -278,12 +275,12 @@ pub struct Builder {
 }
 
 impl RaftSnapshotBuilder<TypeConfig> for Builder {
-    type SnapshotData = Vec<u8>;
+    type SnapshotData = Bytes;
 
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
-        let bytes = snapshot::encode(&self.meta, &self.image).map_err(io::Error::other)?;
+        let bytes = Bytes::from(snapshot::encode(&self.meta, &self.image).map_err(io::Error::other)?);
         // This may wait for disk space, since the log still has all entries.
-        let bytes = write(self.dir.clone(), self.meta.clone(), bytes, OnFullDisk::Wait).await?;
+        write(self.dir.clone(), self.meta.clone(), bytes.clone(), OnFullDisk::Wait).await?;
         keep_newer(&self.current, &self.saved, &self.meta, &bytes);
         let covered = |unsaved: u64| Some(unsaved.saturating_sub(self.records_covered));
         let _ = self.shared.unsaved_records.try_update(Ordering::Relaxed, Ordering::Relaxed, covered);
@@ -292,7 +289,7 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
 }
 
 impl RaftStateMachine<TypeConfig> for Machine {
-    type SnapshotData = Vec<u8>;
+    type SnapshotData = Bytes;
     type SnapshotBuilder = Builder;
 
     async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
@@ -324,7 +321,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
         }
     }
 
-    async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: Vec<u8>) -> io::Result<()> {
+    async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: Bytes) -> io::Result<()> {
         if meta.last_log_id < self.applied {
             return Ok(());
         }

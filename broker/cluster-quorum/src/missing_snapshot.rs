@@ -8,7 +8,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use chronik_cluster_peer::message::raft::{LogId, SnapshotMeta};
 use chronik_cluster_peer::{PeerError, PeerRequest, PeerResponse, Peers, ServiceError};
 use chronik_logic_data::blob::Blob;
@@ -103,7 +102,8 @@ impl MetadataStore {
             }
             return Err(ServiceError::refused("it has no such snapshot yet"));
         };
-        let rest = snapshot.snapshot.get(offset..).unwrap_or_default();
-        Ok(Blob(Bytes::copy_from_slice(rest.chunks(PART_BYTES).next().unwrap_or_default())))
+        let bytes = snapshot.snapshot;
+        let rest = bytes.slice(offset.min(bytes.len())..);
+        Ok(Blob(rest.slice(..rest.len().min(PART_BYTES))))
     }
 }

@@ -4,7 +4,8 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use chronik_cluster_peer::message::quorum::{AppendResponse, QuorumRequest, QuorumResponse};
+use bytes::Bytes;
+use chronik_cluster_peer::message::quorum::{AppendResponse, QuorumRequest, QuorumResponse, SnapshotPart};
 use chronik_cluster_peer::message::raft::{LogId, NodeId, TypeConfig, Vote, Voter, broker_id};
 use chronik_cluster_peer::{PeerError, PeerRequest, PeerResponse, Peers};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
@@ -20,6 +21,8 @@ use super::snapshot_transfer;
 
 /// The pause after a failed message to a member. [`Peers`] has its own for connecting.
 const RETRY: Duration = Duration::from_millis(200);
+/// A part of a snapshot is sent so many times, before the snapshot begins again.
+const PART_ATTEMPTS: usize = 5;
 
 /// Creates the [`Remote`]s.
 pub struct Network {
@@ -139,7 +142,7 @@ impl Remote {
         option: &RPCOption,
     ) -> Result<Vote, RpcError> {
         for part in snapshot_transfer::parts(vote, snapshot) {
-            match self.send(QuorumRequest::Snapshot(part), option).await? {
+            match self.send_part(part, option).await? {
                 QuorumResponse::Snapshot { vote: theirs } if theirs > vote => return Ok(theirs),
                 QuorumResponse::Snapshot { .. } => {}
                 _ => return Err(unexpected_response()),
@@ -147,10 +150,21 @@ impl Remote {
         }
         Ok(vote)
     }
+
+    async fn send_part(&self, part: SnapshotPart, option: &RPCOption) -> Result<QuorumResponse, RpcError> {
+        let request = QuorumRequest::Snapshot(part);
+        for _ in 1..PART_ATTEMPTS {
+            if let Ok(response) = self.send(request.clone(), option).await {
+                return Ok(response);
+            }
+            tokio::time::sleep(RETRY).await;
+        }
+        self.send(request, option).await
+    }
 }
 
 impl RaftNetworkV2<TypeConfig> for Remote {
-    type SnapshotData = Vec<u8>;
+    type SnapshotData = Bytes;
 
     /// Sends log entries to the member, or a heartbeat, which has none.
     ///

@@ -1,6 +1,5 @@
 //! Splits the leader's snapshot into messages, and joins them again on the member.
 
-use bytes::Bytes;
 use chronik_cluster_peer::ServiceError;
 use chronik_cluster_peer::message::quorum::SnapshotPart;
 use chronik_cluster_peer::message::raft::{SnapshotHeader, SnapshotMeta, Vote};
@@ -13,7 +12,7 @@ pub const PART_BYTES: usize = 1 << 20;
 
 pub fn parts(vote: Vote, snapshot: Snapshot) -> impl Iterator<Item = SnapshotPart> {
     let meta = SnapshotHeader::from(snapshot.meta);
-    let bytes = Bytes::from(snapshot.snapshot);
+    let bytes = snapshot.snapshot;
     (0..bytes.len()).step_by(PART_BYTES).map(move |offset| {
         let end = bytes.len().min(offset + PART_BYTES);
         let data = Blob(bytes.slice(offset..end));
@@ -21,9 +20,16 @@ pub fn parts(vote: Vote, snapshot: Snapshot) -> impl Iterator<Item = SnapshotPar
     })
 }
 
-/// The parts that have arrived so far, and the vote of the leader that sends them.
+/// The snapshot that is arriving, if any.
 #[derive(Default)]
-pub struct Incoming(Option<(Vote, Snapshot)>);
+pub struct Incoming(Option<Begun>);
+
+struct Begun {
+    /// That of the sender. Two leaders' snapshots of the same entry need not have the same bytes.
+    vote: Vote,
+    meta: SnapshotMeta,
+    bytes: Vec<u8>,
+}
 
 impl Incoming {
     /// Returns the snapshot with its last part. A part may be repeated.
@@ -33,18 +39,20 @@ impl Incoming {
     pub fn add(&mut self, part: SnapshotPart) -> Result<Option<Snapshot>, ServiceError> {
         let meta = SnapshotMeta::from(part.meta);
         if part.offset == 0 {
-            self.0 = Some((part.vote, Snapshot { meta: meta.clone(), snapshot: Vec::new() }));
+            self.0 = Some(Begun { vote: part.vote, meta: meta.clone(), bytes: Vec::new() });
         }
 
-        // Two leaders' snapshots of the same entry need not have the same bytes.
-        let received = self.0.as_mut().filter(|(vote, begun)| *vote == part.vote && begun.meta == meta);
-        let bytes = received.map(|(_, begun)| &mut begun.snapshot).filter(|bytes| part.offset <= bytes.len());
-        let bytes =
-            bytes.ok_or_else(|| ServiceError::refused("an earlier part of the snapshot is missing"))?;
-        bytes.truncate(part.offset);
-        bytes.extend_from_slice(&part.data.0);
+        let is_continued = |begun: &&mut Begun| {
+            begun.vote == part.vote && begun.meta == meta && part.offset <= begun.bytes.len()
+        };
+        let Some(begun) = self.0.as_mut().filter(is_continued) else {
+            return Err(ServiceError::refused("an earlier part of the snapshot is missing"));
+        };
+        begun.bytes.truncate(part.offset);
+        begun.bytes.extend_from_slice(&part.data.0);
 
-        Ok(self.0.take_if(|_| part.done).map(|(_, snapshot)| snapshot))
+        let complete = self.0.take_if(|_| part.done);
+        Ok(complete.map(|Begun { meta, bytes, .. }| Snapshot { meta, snapshot: bytes.into() }))
     }
 }
 
@@ -54,7 +62,7 @@ mod tests {
 
     fn three_parts(term: u64) -> (Vec<u8>, Vec<SnapshotPart>) {
         let bytes: Vec<u8> = (0..2 * PART_BYTES + 1).map(|at| (at % 251) as u8).collect();
-        let snapshot = Snapshot { meta: SnapshotMeta::default(), snapshot: bytes.clone() };
+        let snapshot = Snapshot { meta: SnapshotMeta::default(), snapshot: bytes.clone().into() };
         (bytes, parts(Vote::new_committed(term, 1), snapshot).collect())
     }
 

@@ -165,7 +165,7 @@ async fn the_log_is_purged_only_after_the_leaders_snapshot_is_written() {
         let mut purge = std::pin::pin!(log.purge(log_id(3, 1, 7)));
         assert!(futures::FutureExt::now_or_never(&mut purge).is_none());
         assert_eq!(wal.replay(), [], "a stop now leaves the log as it was");
-        let bytes = if is_damaged { Vec::new() } else { snapshot.snapshot.clone() };
+        let bytes = if is_damaged { Default::default() } else { snapshot.snapshot.clone() };
         let installed = machine.install_snapshot(&snapshot.meta, bytes).await;
         assert_eq!(installed.is_err(), is_damaged);
         assert_eq!(purge.await.map_err(|e| e.to_string()), installed.map_err(|e| e.to_string()));
@@ -219,7 +219,8 @@ async fn an_older_snapshot_never_replaces_a_newer_one() {
     assert!(older.meta.last_log_id < newer.meta.last_log_id);
     let current = machine.get_current_snapshot().await.unwrap().unwrap();
     assert_eq!(current.meta, newer.meta);
-    assert_eq!(dir.newest().unwrap(), Some(newer.snapshot));
+    assert_eq!(current.snapshot.as_ptr(), newer.snapshot.as_ptr(), "it is not copied");
+    assert_eq!(dir.newest().unwrap(), Some(newer.snapshot.to_vec()));
     machine.install_snapshot(&older.meta, older.snapshot).await.unwrap();
     assert_eq!((machine.shared().image().topic_count(), machine.shared().offset()), (2, 2));
     dir.write(&SnapshotMeta { last_log_id: Some(log_id(3, 1, 3)), ..SnapshotMeta::default() }, b"newest")
