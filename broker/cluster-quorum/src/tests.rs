@@ -314,7 +314,7 @@ async fn a_broken_disk_stops_the_quorum() {
     let e = store.change(one_more).await.unwrap_err();
     assert_eq!(e.code, ResponseError::KafkaStorageError, "{e}");
     assert_eq!(store.image().topic_count(), 0, "a change that is not durable must not be visible");
-    assert!(store.failed().await.contains("the disk is broken"));
+    assert_eq!(store.failed().await, "when Write Logs: the disk is broken");
 }
 
 #[tokio::test]

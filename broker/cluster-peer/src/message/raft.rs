@@ -7,6 +7,7 @@ pub use chronik_logic_data::metadata::Applied;
 use chronik_logic_data::metadata::MetadataRecord;
 use chronik_logic_data::metadata::image::NO_LEADER;
 use openraft::alias::{EntryOf, LogIdOf, SnapshotMetaOf, StoredMembershipOf, VoteOf};
+use openraft::errors::ErrorSource;
 use serde::{Deserialize, Serialize};
 
 /// A voter, in addition to its broker id. A voter is identified by broker id and disk: one that comes back with another
@@ -34,12 +35,28 @@ impl fmt::Display for Batch {
     }
 }
 
+/// The cause of one of openraft's errors. Its own type would show users the names of Rust's types.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[error("{0}")]
+pub struct Cause(String);
+
+impl ErrorSource for Cause {
+    fn from_error<E: std::error::Error + 'static>(error: &E) -> Cause {
+        Cause(error.to_string())
+    }
+
+    fn from_string(text: impl ToString) -> Cause {
+        Cause(text.to_string())
+    }
+}
+
 openraft::declare_raft_types!(
     pub TypeConfig:
         D = Batch,
         R = Applied,
         NodeId = u64,
         Node = Voter,
+        ErrorSource = Cause,
 );
 
 /// openraft's id of a member: its broker id, and in the high 32 bits the generation of its disk. So a disk that replaces

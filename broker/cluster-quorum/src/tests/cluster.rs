@@ -141,12 +141,12 @@ async fn the_decision_of_an_isolated_controller_does_not_count() {
 /// The voters may only be pausing.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_change_waits_for_the_voters_as_long_as_the_controller_leads() {
-    // No session ends, since a change that fences a broker would wait for a majority, and hold up this one.
-    let nodes = three_with(600_000).await;
+    let nodes = three().await;
     let first = leader(&nodes).await;
     let store = nodes[first].store();
     define(&nodes[first], "earlier").await;
     agree(&nodes).await;
+    // Stopped brokers would be fenced, and that change would hold up this one.
     for node in &nodes {
         node.peers().isolated.store(true, Ordering::SeqCst);
     }
