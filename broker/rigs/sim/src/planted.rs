@@ -56,15 +56,19 @@ pub fn by_name(name: &str) -> Result<Vec<Bug>, String> {
 /// With its own mix, the search for a bug begins at this seed, which is known to detect it. The lower ones come last.
 pub fn first_seed_for(bug: Bug) -> u64 {
     match bug {
+        Bug::RestartedBrokersLeaveAlone => 109,
         Bug::DropTombstonesEarly => 73,
-        Bug::EpochsBeforeDurable => 43,
-        Bug::TasksGrantedEarly => 20,
-        Bug::TruncationForgetsProducer => 19,
-        Bug::CrashedReplicaLeads | Bug::FirstLogLeads => 17,
-        Bug::LiveObjectSwept => 13,
-        Bug::RemovalsForgotten => 12,
-        Bug::CheckpointAheadOfItem => 11,
-        Bug::RestartedBrokersLeaveAlone => 54,
+        Bug::TruncatedByHighWatermark => 68,
+        Bug::EpochsBeforeDurable => 49,
+        Bug::TruncationForgetsProducer => 40,
+        Bug::TasksGrantedEarly => 35,
+        Bug::CrashedReplicaLeads | Bug::FirstLogLeads => 25,
+        Bug::SpanningAbortsForgotten => 21,
+        Bug::LostWalFileUnnoticed => 19,
+        Bug::OffsetsOutliveTopic => 17,
+        Bug::RemovalsForgotten | Bug::LiveObjectSwept => 15,
+        Bug::CheckpointAheadOfItem | Bug::AnswerBeforeDurable => 11,
+        Bug::CompleteBeforeMarkers => 10,
         _ => 0,
     }
 }
