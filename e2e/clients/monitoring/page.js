@@ -158,8 +158,9 @@ async function contents(page) {
   chronik("groups reset-offsets accounting --topic invoices --to-offset 3500");
   const consumers = await Promise.all([consume("shipping", "orders"), consume("fraud-check", "payments")]);
   // A backfill shows the profiles apart, but would leave an unoptimised broker no time for the page.
-  const clicks = isUnoptimised ? "--rate 3000" : "--rate 20000 --record-bytes 1024 --records-per-batch 256";
-  const loads = [load("orders", "--rate 1500"), load("payments", "--rate 300"), load("clicks", clicks)];
+  // The loads must leave two CPUs idle time. Otherwise all profiles wait for a CPU alike, and the plot shows only that.
+  const clicks = isUnoptimised ? "--rate 3000" : "--rate 10000 --record-bytes 1024 --records-per-batch 256";
+  const loads = [load("orders", "--rate 500"), load("payments", "--rate 100"), load("clicks", clicks)];
 
   await page.reload();
   await shows(page, "#verdict", "All in sync");
