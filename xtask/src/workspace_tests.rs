@@ -139,6 +139,7 @@ fn a_build_in_the_root_adds_only_harmless_features_to_the_broker() {
         "chronik-server-kafka: testing",
         "chronik-store-disk: testing",
         "either: default",
+        "futures: async-await",
         "hashbrown: allocator-api2 default default-hasher equivalent inline-more raw-entry",
         "hyper-rustls: aws-lc-rs log logging",
         "jiff: serde",
@@ -154,7 +155,6 @@ fn a_build_in_the_root_adds_only_harmless_features_to_the_broker() {
         "tower: buffer filter tokio-util tracing",
         "tower-http: auth base64 default map-response-body mime trace tracing util validate-request",
         "tracing: log",
-        "zerocopy: derive zerocopy-derive",
     ];
 
     let in_root = features("");
