@@ -13,7 +13,7 @@ use chronik_logic_data::replication::{RepairAnswer, RepairRequest, SourceLog};
 use crate::handle::PartitionHandle;
 use crate::partition::repair::source::SourceError;
 use crate::partition::{Partition, ReadBytes};
-use crate::upkeep::rebuild::read_behind_damage;
+use crate::upkeep::rebuild::read_past_damage;
 
 /// The maximum size of an answer, unless its only batch is larger.
 const ANSWER_BYTES: usize = 1 << 20;
@@ -85,12 +85,9 @@ async fn read_intact(partition: &Arc<Partition>, wanted: Range<Offset>) -> Resul
     match partition.reader().read_even_if_fenced(wanted.start, wanted.end, ANSWER_BYTES).await {
         Ok(read) => Ok(read.pieces.concat()),
         Err(e) => {
-            tracing::debug!(
-                partition = partition.name(),
-                "searching behind damage for a fenced replica: {e}"
-            );
+            tracing::debug!(partition = partition.name(), "searching past damage for a fenced replica: {e}");
             let this = partition.clone();
-            Ok(partition.disk.readers.run(move || read_behind_damage(&this, wanted, ANSWER_BYTES)).await?)
+            Ok(partition.disk.readers.run(move || read_past_damage(&this, wanted, ANSWER_BYTES)).await?)
         }
     }
 }

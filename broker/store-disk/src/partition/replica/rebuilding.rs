@@ -89,7 +89,7 @@ impl Rebuilding<'_> {
         })
     }
 
-    /// Also of a log that another replica can replace.
+    /// What the log has lost, if anything, even if another replica can replace it.
     pub fn loss(self) -> Option<Loss> {
         self.partition.state().log.loss().cloned()
     }

@@ -4,10 +4,10 @@
 //! rest ([`fetch`]). If nothing is missing then, or the loss is accepted, it writes them to a new segment ([`write`]). Otherwise it
 //! says what is missing and who may have it, and is repeated: another broker may start.
 
-mod behind_damage;
 mod fetch;
 mod found;
 mod offsets;
+mod past_damage;
 #[cfg(test)]
 mod tests;
 mod write;
@@ -21,8 +21,8 @@ use chronik_logic_data::feature_level::LOSSES_LEVEL;
 use chronik_logic_data::fence_report::{FenceState, Missing};
 use tokio::time::sleep;
 
-pub(crate) use self::behind_damage::read_behind_damage;
 use self::found::Found;
+pub(crate) use self::past_damage::read_past_damage;
 use super::repair::{check_running, repair_fenced};
 use crate::partition::Partition;
 use crate::partition::replica::{Coordinators, DamagedLog};

@@ -206,6 +206,13 @@ impl Fixture {
         self.partition().rebuilding().report(BrokerId(1)).map(|report| report.to_string())
     }
 
+    /// The offsets that another fenced replica gets when it asks for these.
+    fn sent_to_fenced(&self, offsets: std::ops::Range<Offset>) -> Vec<Offset> {
+        let request = RepairRequest { partition: self.id, offsets, is_whole_copy: false, is_fenced: true };
+        let answer = self.storage.runtime.block_on(read_for_repair(self.partition(), request)).unwrap();
+        chronik_client::batches(answer.batches.0).map(|batch| batch.unwrap().next_offset - 1).collect()
+    }
+
     /// The keys that `read_committed` gets.
     fn committed(&self) -> Vec<String> {
         let reader = self.storage.reader(self.id);
@@ -410,27 +417,37 @@ fn a_replica_whose_file_is_readable_again_does_not_deny_its_records() {
 }
 
 #[test]
-fn another_fenced_replica_gets_the_batches_behind_damage() {
+fn another_fenced_replica_gets_the_batches_past_damage() {
     const LENGTH_AT: usize = 8;
-    let damages: [fn(&mut Fixture); 2] = [
-        |fixture| fixture.edit_segment(|content| content[LENGTH_AT + 3] ^= 1),
-        |fixture| fixture.flip_in_segment("<lost>"),
-    ];
-    for damage in damages {
+    let in_length: fn(&mut Fixture) = |fixture| fixture.edit_segment(|content| content[LENGTH_AT + 3] ^= 1);
+    let in_record: fn(&mut Fixture) = |fixture| fixture.flip_in_segment("<lost>");
+    // Damage before the checkpoint does not fence the source. A damaged length there hides all up to the next index entry.
+    for (damage, is_checkpointed) in [(in_length, false), (in_record, false), (in_record, true)] {
         let mut fixture = Fixture::new();
         for value in ["<lost>", "<second>", "<third>"] {
             fixture.write(large(BatchBuilder::new(), value));
+        }
+        if is_checkpointed {
+            fixture.storage.checkpoint(true).unwrap();
         }
         damage(&mut fixture);
         fixture.crash();
 
         for (offsets, expected) in [(0..3, &[1, 2][..]), (1..2, &[1]), (2..3, &[2]), (0..1, &[])] {
-            let request =
-                RepairRequest { partition: fixture.id, offsets, is_whole_copy: false, is_fenced: true };
-            let answer = fixture.storage.runtime.block_on(read_for_repair(fixture.partition(), request));
-            let batches = chronik_client::batches(answer.unwrap().batches.0);
-            let found: Vec<Offset> = batches.map(|batch| batch.unwrap().next_offset - 1).collect();
-            assert_eq!(found, expected);
+            assert_eq!(fixture.sent_to_fenced(offsets), expected, "checkpointed: {is_checkpointed}");
         }
     }
+}
+
+#[test]
+fn batches_past_damage_are_found_in_the_middle_of_an_indexed_segment() {
+    let mut fixture = Fixture::new();
+    for offset in 0..60 {
+        fixture.write(large(BatchBuilder::new(), &format!("<{offset}>")));
+    }
+    fixture.storage.checkpoint(true).unwrap();
+    fixture.flip_in_segment("<30>");
+    fixture.crash();
+
+    assert_eq!(fixture.sent_to_fenced(30..45), Vec::from_iter(31..45));
 }
