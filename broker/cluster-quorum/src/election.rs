@@ -12,7 +12,6 @@ use std::time::Duration;
 
 use chronik_base_protocol::ids::Uuid;
 use chronik_cluster_peer::Peers;
-use chronik_cluster_peer::message::quorum::{QuorumRequest, QuorumResponse};
 use chronik_cluster_peer::message::raft::{LogId, NodeId, TypeConfig, broker_id};
 use chronik_logic_data::simulated_bug;
 use openraft::async_runtime::WatchReceiver;
@@ -162,7 +161,8 @@ impl Elections {
             return Ok(());
         }
 
-        if self.majority_wants_election(&voters).await {
+        // The others are asked first, so that a member that is cut off cannot depose a leader that they still hear.
+        if majority_agrees(self.peers.as_ref(), self.me, &voters, self.log.last()).await {
             tracing::info!("no heartbeat from an active controller: starting an election");
             start_election(&self.raft).await?;
             self.draw_timeouts(view.leader);
@@ -223,13 +223,6 @@ impl Elections {
             return;
         }
         std::future::pending().await
-    }
-
-    /// Asks the other voters first, so that a member that is cut off cannot depose a leader that they still hear.
-    async fn majority_wants_election(&self, voters: &Voters) -> bool {
-        let request = QuorumRequest::MayElect { from: self.me, last_log_id: self.log.last() };
-        let wants_election = |response: QuorumResponse| response == QuorumResponse::MayElect(true);
-        majority_agrees(self.peers.as_ref(), self.me, voters, request, wants_election).await
     }
 
     /// Draws the timeouts anew. If there was no `leader`, the last election has failed, and this one gets more time.

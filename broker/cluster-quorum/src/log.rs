@@ -312,7 +312,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     /// Returns only when the entries are durable, although openraft would continue before. So a member whose disk hangs
-    /// falls silent, and a leader sends no entry that a crash could take from its own log.
+    /// stops answering, and a leader sends no entry that a crash could take from its own log.
     async fn append<I>(&mut self, entries: I, callback: IOFlushed<TypeConfig>) -> io::Result<()>
     where
         I: IntoIterator<Item = Entry> + OptionalSend,

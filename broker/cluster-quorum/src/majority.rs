@@ -1,4 +1,4 @@
-//! Asks the voters until a majority agrees.
+//! Asks the voters until a majority agrees to an election.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use chronik_cluster_peer::Peers;
 use chronik_cluster_peer::message::quorum::{QuorumRequest, QuorumResponse};
-use chronik_cluster_peer::message::raft::NodeId;
+use chronik_cluster_peer::message::raft::{LogId, NodeId};
 use tokio::task::JoinSet;
 
 use super::network::send;
@@ -17,19 +17,18 @@ pub type Voters = Vec<BTreeSet<NodeId>>;
 /// How long a voter has to answer.
 const ANSWER_LIMIT: Duration = Duration::from_millis(super::election::HEARTBEAT_MS);
 
-/// Whether a majority of each set of voters agrees to the request. This member agrees, which counts where it is a voter.
+/// Whether a majority of each set of voters agrees to an election of this member. It agrees, which counts where it is a voter.
 pub async fn majority_agrees(
     peers: Option<&Arc<Peers>>,
     me: NodeId,
     voters: &[BTreeSet<NodeId>],
-    request: QuorumRequest,
-    agrees: impl Fn(QuorumResponse) -> bool,
+    last_log_id: Option<LogId>,
 ) -> bool {
     let others: BTreeSet<NodeId> = voters.iter().flatten().copied().filter(|voter| *voter != me).collect();
     let mut responses = JoinSet::new();
     for voter in others {
         let Some(peers) = peers.cloned() else { continue };
-        let request = request.clone();
+        let request = QuorumRequest::MayElect { from: me, last_log_id };
         responses.spawn(async move { (voter, send(&peers, voter, ANSWER_LIMIT, request).await) });
     }
 
@@ -37,9 +36,7 @@ pub async fn majority_agrees(
     while !is_majority(voters, &agreeing)
         && let Some(answer) = responses.join_next().await
     {
-        if let Ok((voter, Ok(response))) = answer
-            && agrees(response)
-        {
+        if let Ok((voter, Ok(QuorumResponse::MayElect(true)))) = answer {
             agreeing.insert(voter);
         }
     }

@@ -1,4 +1,5 @@
-//! How the active controller resigns. Older versions of the broker cannot be handed the leadership, so it sends nothing for a while, and the others elect another.
+//! How the active controller resigns. Older versions of the broker cannot be handed the leadership, so it sends nothing for
+//! a while, and the others elect another.
 
 use std::sync::{Mutex, MutexGuard};
 

@@ -22,10 +22,10 @@ pub fn parts(vote: Vote, snapshot: Snapshot) -> impl Iterator<Item = SnapshotPar
 
 /// The snapshot that is arriving, if any.
 #[derive(Default)]
-pub struct Incoming(Option<Begun>);
+pub struct Incoming(Option<PartialSnapshot>);
 
-struct Begun {
-    /// That of the sender. Two leaders' snapshots of the same entry need not have the same bytes.
+struct PartialSnapshot {
+    /// The sender's vote. Two leaders' snapshots of the same entry need not have the same bytes.
     vote: Vote,
     meta: SnapshotMeta,
     bytes: Vec<u8>,
@@ -39,20 +39,20 @@ impl Incoming {
     pub fn add(&mut self, part: SnapshotPart) -> Result<Option<Snapshot>, ServiceError> {
         let meta = SnapshotMeta::from(part.meta);
         if part.offset == 0 {
-            self.0 = Some(Begun { vote: part.vote, meta: meta.clone(), bytes: Vec::new() });
+            self.0 = Some(PartialSnapshot { vote: part.vote, meta: meta.clone(), bytes: Vec::new() });
         }
 
-        let is_continued = |begun: &&mut Begun| {
-            begun.vote == part.vote && begun.meta == meta && part.offset <= begun.bytes.len()
+        let is_continued = |partial: &&mut PartialSnapshot| {
+            partial.vote == part.vote && partial.meta == meta && part.offset <= partial.bytes.len()
         };
-        let Some(begun) = self.0.as_mut().filter(is_continued) else {
+        let Some(partial) = self.0.as_mut().filter(is_continued) else {
             return Err(ServiceError::refused("an earlier part of the snapshot is missing"));
         };
-        begun.bytes.truncate(part.offset);
-        begun.bytes.extend_from_slice(&part.data.0);
+        partial.bytes.truncate(part.offset);
+        partial.bytes.extend_from_slice(&part.data.0);
 
         let complete = self.0.take_if(|_| part.done);
-        Ok(complete.map(|Begun { meta, bytes, .. }| Snapshot { meta, snapshot: bytes.into() }))
+        Ok(complete.map(|PartialSnapshot { meta, bytes, .. }| Snapshot { meta, snapshot: bytes.into() }))
     }
 }
 
