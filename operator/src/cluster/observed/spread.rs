@@ -8,9 +8,10 @@ use kube::{Error, ResourceExt};
 
 use super::facts::Facts;
 use super::inventory::{self, Inventory};
+use super::next_pod::NextPod;
 use super::racks::{self, DO_NOT_SCHEDULE};
 use super::selectors::{is_selected, label_selector, untolerated_taint};
-use crate::cluster::names::{CLUSTER_LABEL, Names};
+use crate::cluster::names::{self, CLUSTER_LABEL, Names};
 use crate::crd::ChronikCluster;
 use crate::crd::cluster::Pool;
 
@@ -40,7 +41,8 @@ pub fn constraints<'a>(cluster: &ChronikCluster, names: &Names, pool: &'a Pool) 
     judged.collect()
 }
 
-/// Adds a node of a domain without brokers to the facts, where such a domain would keep a broker from returning to its own.
+/// Adds a node of a domain without brokers to the facts, where such a domain would keep a broker from returning to its own, or
+/// from moving to another.
 pub async fn read_empty_domains(
     inventory: &impl Inventory,
     cluster: &ChronikCluster,
@@ -48,9 +50,13 @@ pub async fn read_empty_domains(
     facts: &mut Facts,
 ) -> Result<(), Error> {
     for pool in &cluster.spec.pools {
+        // A broker without a node would add to the count of its next domain.
+        let has_node = |broker| NextPod { cluster, names, facts, pool, broker }.has_node();
+        let arriving = i32::from(!names::broker_ids(pool).all(has_node));
+
         for constraint in constraints(cluster, names, pool) {
             let counts = constraint.counts(facts, &[]);
-            if counts.values().any(|count| *count > constraint.rule.max_skew) {
+            if counts.values().any(|count| count + arriving > constraint.rule.max_skew) {
                 let key = constraint.key().to_string();
                 let mut labels =
                     if constraint.honors_selectors() { label_selector(pool) } else { Selector::default() };

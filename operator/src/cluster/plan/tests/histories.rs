@@ -206,3 +206,12 @@ fn a_waiting_broker_costs_the_same_in_a_large_kubernetes() {
     let ((few_requests, _), (requests, objects)) = (most_reads(50), most_reads(5000));
     assert!(requests <= few_requests && objects < 1300, "{requests} requests for {objects} objects");
 }
+
+/// The scale-down leaves a zone with a node, but without a broker or a free volume. The scheduler allows only that zone.
+#[test]
+fn a_drained_disk_is_kept_if_an_empty_zone_bars_the_only_free_node() {
+    let setup = Setup { replicas: 5, is_static: true, is_spread: true, ..CLOUD };
+    let events =
+        [DeleteNode(0), Scale(3), AddNode { zone: 2 }, Run(19), Drain(0), AddNode { zone: 0 }, Run(7)];
+    assert_degraded(&after(setup, &events), "ReplacementBlocked", &["kubectl uncordon"]);
+}

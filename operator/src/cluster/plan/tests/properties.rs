@@ -224,11 +224,11 @@ pub fn snapshots() -> impl Strategy<Value = Vec<Snapshot>> {
     (setup(), proptest::collection::vec(basic_event(), 0..30)).prop_map(|(setup, events)| {
         let mut world = World::new(setup);
         let mut snapshots = vec![world.snapshot()];
-        for event in events {
+        for &event in &events {
             let (event, times) =
                 if let Event::Run(rounds) = event { (Event::Run(1), rounds) } else { (event, 1) };
             for _ in 0..times {
-                apply(&mut world, event).unwrap();
+                apply(&mut world, event).unwrap_or_else(|harm| panic!("{harm}: {setup:?}, {events:?}"));
                 snapshots.push(world.snapshot());
             }
         }
