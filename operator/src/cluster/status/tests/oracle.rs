@@ -20,8 +20,13 @@ fn pods() -> impl Strategy<Value = Pods> {
     (any::<bool>(), sidecars).prop_map(|(lags, has_unready_sidecar)| Pods { lags, has_unready_sidecar })
 }
 
+/// A broker without a disk leaves the StatefulSet before it leaves the cluster.
+fn runs(world: &Snapshot, id: usize) -> bool {
+    world.running.get(id) == Some(&true)
+}
+
 fn has_quorum(world: &Snapshot, without: Option<usize>) -> bool {
-    world.voters.iter().filter(|id| world.running[**id] && Some(**id) != without).count() * 2
+    world.voters.iter().filter(|id| runs(world, **id) && Some(**id) != without).count() * 2
         > world.voters.len()
 }
 
@@ -37,7 +42,7 @@ fn metadata(world: &Snapshot) -> admin::Cluster {
     let is_current = has_quorum(world, None);
     let broker = |&id: &usize| ClusterBroker {
         id: id as i32,
-        fenced: is_current && !world.running[id],
+        fenced: is_current && !runs(world, id),
         voter: world.voters.contains(&id),
         ..ClusterBroker::default()
     };

@@ -362,7 +362,7 @@ impl World {
         let ready: BTreeSet<usize> = ids().filter(|id| self.is_ready(*id)).collect();
         Snapshot {
             running: ids().map(|id| ready.contains(&id)).collect(),
-            registered: ids().filter(|id| self.brokers.members.contains_key(id)).collect(),
+            registered: self.brokers.members.keys().copied().collect(),
             voters: self.brokers.voters(),
             partitions: self
                 .brokers
