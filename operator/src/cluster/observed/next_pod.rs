@@ -25,6 +25,11 @@ pub struct NextPod<'a> {
     pub broker: i32,
 }
 
+/// Whether the pod of each broker of a pool is on a node, and stays there.
+pub fn all_have_nodes(cluster: &ChronikCluster, names: &Names, facts: &Facts, pool: &Pool) -> bool {
+    names::broker_ids(pool).all(|broker| NextPod { cluster, names, facts, pool, broker }.has_node())
+}
+
 impl NextPod<'_> {
     /// Whether the pod could run on this node, apart from its volumes.
     pub fn fits(&self, node: &Node) -> bool {
@@ -113,7 +118,7 @@ impl NextPod<'_> {
 
     /// While a pod has none, its domain looks empty. No running broker is restarted then anyway.
     fn do_all_have_nodes(&self) -> bool {
-        names::broker_ids(self.pool).all(|broker| NextPod { broker, ..*self }.has_node())
+        all_have_nodes(self.cluster, self.names, self.facts, self.pool)
     }
 
     /// Whether the current pod is on a node, and stays there.

@@ -8,10 +8,10 @@ use kube::{Error, ResourceExt};
 
 use super::facts::Facts;
 use super::inventory::{self, Inventory};
-use super::next_pod::NextPod;
+use super::next_pod::all_have_nodes;
 use super::racks::{self, DO_NOT_SCHEDULE};
 use super::selectors::{is_selected, label_selector, untolerated_taint};
-use crate::cluster::names::{self, CLUSTER_LABEL, Names};
+use crate::cluster::names::{CLUSTER_LABEL, Names};
 use crate::crd::ChronikCluster;
 use crate::crd::cluster::Pool;
 
@@ -51,8 +51,7 @@ pub async fn read_empty_domains(
 ) -> Result<(), Error> {
     for pool in &cluster.spec.pools {
         // A broker without a node would add to the count of its next domain.
-        let has_node = |broker| NextPod { cluster, names, facts, pool, broker }.has_node();
-        let arriving = i32::from(!names::broker_ids(pool).all(has_node));
+        let arriving = i32::from(!all_have_nodes(cluster, names, facts, pool));
 
         for constraint in constraints(cluster, names, pool) {
             let counts = constraint.counts(facts, &[]);

@@ -209,7 +209,7 @@ fn a_waiting_broker_costs_the_same_in_a_large_kubernetes() {
 
 /// The scale-down leaves a zone with a node, but without a broker or a free volume. The scheduler allows only that zone.
 #[test]
-fn a_drained_disk_is_kept_if_an_empty_zone_bars_the_only_free_node() {
+fn a_drained_disk_is_kept_if_an_empty_zone_rules_out_the_only_free_node() {
     let setup = Setup { replicas: 5, is_static: true, is_spread: true, ..CLOUD };
     let events =
         [DeleteNode(0), Scale(3), AddNode { zone: 2 }, Run(19), Drain(0), AddNode { zone: 0 }, Run(7)];
