@@ -111,6 +111,18 @@ impl Member {
         Member { node, logs, replication, _dir: dir }
     }
 
+    /// Also waits for the aborted tasks. One that is still running would take partitions from the queues of its successor.
+    async fn stop_replication(&self) {
+        self.replication.stop();
+        let mut aborted = std::mem::take(&mut lock(&self.replication.tasks).running);
+        aborted.shutdown().await;
+    }
+
+    fn start_replication(&mut self, lag_max_ms: i64, fetchers: u8) {
+        let (logs, store) = (self.logs.clone(), self.node.store().clone());
+        self.replication = Replication::start(logs, store, lag_max_ms, fetchers, MEMORY_BYTES).unwrap();
+    }
+
     fn partition(&self, id: TopicIdPartition) -> Arc<Partition> {
         self.logs.get(id).unwrap()
     }
@@ -216,6 +228,12 @@ fn state(member: &Member) -> PartitionImage {
     member.node.store().image().topic("t").unwrap().partitions[0].clone()
 }
 
+/// Appends a record, and fails unless it is committed within a minute.
+async fn commit(partition: &Arc<Partition>, value: &str) {
+    let limit = Instant::now() + Duration::from_secs(60);
+    append(partition, value, Until::Committed).until(limit).await.unwrap();
+}
+
 fn append(partition: &Arc<Partition>, value: &str, until: Until) -> Confirmation {
     let batch = Bytes::from(BatchBuilder::new().record(0, None, Some(value.as_bytes())).build());
     let limits = BatchLimits {
@@ -239,7 +257,7 @@ fn append(partition: &Arc<Partition>, value: &str, until: Until) -> Confirmation
 async fn records_are_committed_by_the_replicas_in_sync() {
     let (mut members, id) = replicated().await;
     let leader = members[2].partition(id);
-    append(&leader, "a", Until::Committed).await.unwrap();
+    commit(&leader, "a").await;
     for in_sync in state(&members[2]).isr {
         let member = &members[in_sync.0 as usize - 1];
         assert_eq!(member.partition(id).offsets().log_end, 1);
@@ -247,21 +265,18 @@ async fn records_are_committed_by_the_replicas_in_sync() {
     until("the followers learn it", || members.iter().all(|member| member.high_watermark(id) == 1)).await;
 
     // Whoever is silent leaves, and the others go on.
-    members[0].replication.stop();
-    append(&leader, "b", Until::Committed).await.unwrap();
+    members[0].stop_replication().await;
+    commit(&leader, "b").await;
     assert_eq!(state(&members[2]).isr, [BrokerId(3), BrokerId(2)]);
-    members[1].replication.stop();
+    members[1].stop_replication().await;
     let mut waiting = append(&leader, "c", Until::Committed);
     until("the leader is alone", || state(&members[2]).isr == [BrokerId(3)]).await;
     assert_eq!(waiting.until(Instant::now()).await, Err(Unconfirmed::TimedOut));
     assert_eq!((members[2].high_watermark(id), leader.leader().replica_lag()), (2, Some(2)));
 
     // Two are enough.
-    let again = &mut members[0];
-    again.replication =
-        Replication::start(again.logs.clone(), again.node.store().clone(), LAG_MAX_MS, 1, MEMORY_BYTES)
-            .unwrap();
-    again.partition(id).replication().notify_subscribers();
+    members[0].start_replication(LAG_MAX_MS, 1);
+    members[0].partition(id).replication().notify_subscribers();
     waiting.await.unwrap();
     until("it has everything", || members[0].high_watermark(id) == 3).await;
     assert_eq!(members[0].values(id).await, ["a", "b", "c"]);
@@ -273,8 +288,7 @@ async fn nothing_waits_behind_a_request_for_records() {
     let (members, id) = replicated_with(4 * 3_600_000, 2).await;
     let leader = members[2].partition(id);
     for number in 0..20 {
-        let committed = append(&leader, &number.to_string(), Until::Committed);
-        tokio::time::timeout(Duration::from_secs(60), committed).await.unwrap().unwrap();
+        commit(&leader, &number.to_string()).await;
     }
     until("the followers learn it", || members.iter().all(|member| member.high_watermark(id) == 20)).await;
 }
@@ -284,7 +298,7 @@ async fn a_partition_with_many_records_does_not_hold_back_others() {
     let (members, many) = replicated().await;
     let one = TopicIdPartition { partition: 1, ..many };
     let [first, _, leader] = &members;
-    first.replication.stop();
+    first.stop_replication().await;
     let text = "x".repeat(100_000);
     for _ in 0..20 {
         append(&leader.partition(many), &text, Until::Durable).await.unwrap();
@@ -325,7 +339,7 @@ async fn a_braked_follower_stops_only_the_busy_topic_and_continues_by_itself() {
     let quiet = create_topic(&members, "quiet", 2, 2).await;
     let [follower, _, leader] = &members;
     for id in [busy, quiet] {
-        append(&leader.partition(id), "first", Until::Committed).await.unwrap();
+        commit(&leader.partition(id), "first").await;
     }
 
     // The follower's debt is renewed for as long as the test needs it.
@@ -341,11 +355,11 @@ async fn a_braked_follower_stops_only_the_busy_topic_and_continues_by_itself() {
     };
     let mut held_back = None;
     let stopped = async {
-        append(&leader.partition(busy), &"x".repeat(1_000_000), Until::Committed).await.unwrap();
+        commit(&leader.partition(busy), &"x".repeat(1_000_000)).await;
         // The leader has heard that there is no room, since the commit came with that request.
         held_back = Some(append(&leader.partition(busy), "held back", Until::Committed));
         for _ in 0..3 {
-            append(&leader.partition(quiet), "passes", Until::Committed).await.unwrap();
+            commit(&leader.partition(quiet), "passes").await;
         }
         assert_eq!(follower.partition(busy).offsets().log_end, 2);
     };
@@ -363,20 +377,13 @@ async fn a_follower_changes_its_number_of_fetchers() {
     let ids = [first, TopicIdPartition { partition: 1, ..first }];
     for (end, (fetchers, sessions)) in (1..).zip([(4, 2), (1, 1), (16, 2), (16, 2)]) {
         let again = &mut members[0];
-        again.replication.stop();
+        again.stop_replication().await;
         // As after a restart.
         again.logs.queues.leader(BrokerId(3)).set_count(1);
-        again.replication = Replication::start(
-            again.logs.clone(),
-            again.node.store().clone(),
-            3_600_000,
-            fetchers,
-            MEMORY_BYTES,
-        )
-        .unwrap();
+        again.start_replication(3_600_000, fetchers);
         ids.iter().for_each(|id| again.partition(*id).replication().notify_subscribers());
         for id in ids {
-            append(&members[2].partition(id), "a", Until::Committed).await.unwrap();
+            commit(&members[2].partition(id), "a").await;
             until("the follower learns it", || members[0].high_watermark(id) == end).await;
         }
         let of_follower =
@@ -390,8 +397,8 @@ async fn a_follower_changes_its_number_of_fetchers() {
 async fn a_replica_that_was_away_catches_up() {
     let (mut members, id) = replicated().await;
     let leader = members[2].partition(id);
-    append(&leader, "a", Until::Committed).await.unwrap();
-    members[0].replication.stop();
+    commit(&leader, "a").await;
+    members[0].stop_replication().await;
     let is_missed = |member: &Member| state(member).isr == [BrokerId(3), BrokerId(2)];
     until("it is missed", || members.iter().all(is_missed)).await;
     // It lacks nothing, and the leader still has its session, but that has fallen silent.
@@ -402,15 +409,12 @@ async fn a_replica_that_was_away_catches_up() {
     // More than an answer has, and than the write-ahead log.
     let text = "x".repeat(100_000);
     for _ in 0..60 {
-        append(&leader, &text, Until::Committed).await.unwrap();
+        commit(&leader, &text).await;
     }
     assert_eq!(members[0].partition(id).follower().is_behind(), Some((BrokerId(3), false)));
     // It is not wanted until it has nothing more to report. Then the requests of its session let it join.
     members[2].logs.queues.draining.store(Arc::new(BTreeSet::from([BrokerId(1)])));
-    let again = &mut members[0];
-    again.replication =
-        Replication::start(again.logs.clone(), again.node.store().clone(), LAG_MAX_MS, 1, MEMORY_BYTES)
-            .unwrap();
+    members[0].start_replication(LAG_MAX_MS, 1);
     until("it has everything", || {
         members[0].high_watermark(id) == 61 && leader.leader().replica_lag() == Some(0)
     })
@@ -432,10 +436,10 @@ async fn a_replica_that_was_away_catches_up() {
 async fn a_replica_whose_disk_is_full_leaves_until_there_is_space() {
     let (members, id) = replicated().await;
     let leader = members[2].partition(id);
-    append(&leader, "a", Until::Committed).await.unwrap();
+    commit(&leader, "a").await;
     members[0].logs.disk.fill(true);
     until("the space is checked", || members[0].logs.refuses_produce().is_some()).await;
-    append(&leader, "b", Until::Committed).await.unwrap();
+    commit(&leader, "b").await;
     assert_eq!(state(&members[2]).isr, [BrokerId(3), BrokerId(2)]);
     members[0].logs.disk.fill(false);
     until("it is in sync again", || state(&members[2]).isr.len() == 3).await;
@@ -471,7 +475,7 @@ async fn a_deletion_is_acknowledged_when_all_in_sync_replicas_have_it() {
     let (members, id) = replicated_with(3_600_000, 2).await;
     let leader = members[2].partition(id);
     for offset in 1..=20 {
-        append(&leader, "a", Until::Committed).await.unwrap();
+        commit(&leader, "a").await;
         leader.deleter().delete_before(offset).unwrap().unwrap().await.unwrap();
         assert_eq!(members.each_ref().map(|member| member.partition(id).log_start()), [offset; 3]);
     }
@@ -481,7 +485,7 @@ async fn a_deletion_is_acknowledged_when_all_in_sync_replicas_have_it() {
 async fn a_leader_that_is_resynchronized_hands_over_first() {
     let (members, id) = replicated_with(3_600_000, 2).await;
     let old = members[2].partition(id);
-    append(&old, "a", Until::Committed).await.unwrap();
+    commit(&old, "a").await;
     old.withdrawing()
         .resynchronize(chronik_store_disk::partition::replica::DivergentRecords::Discard)
         .unwrap();
@@ -506,7 +510,7 @@ async fn a_deposed_leader_follows_and_loses_what_was_not_committed() {
 async fn deposed(min_in_sync: usize) {
     let (members, id) = replicated_with(LAG_MAX_MS, min_in_sync).await;
     let [first, _, third] = &members;
-    append(&third.partition(id), "a", Until::Committed).await.unwrap();
+    commit(&third.partition(id), "a").await;
     until("all are in sync", || state(first).isr.len() == 3).await;
     third.node.peers().isolated.store(true, Ordering::SeqCst);
     append(&third.partition(id), "lost", Until::Durable).await.unwrap();
@@ -515,7 +519,7 @@ async fn deposed(min_in_sync: usize) {
     let epoch = first.node.store().image().broker(BrokerId(3)).unwrap().broker_epoch;
     change(&members[..2], |image| fence_broker(image, BrokerId(3), epoch, &[])).await;
     until("another one leads", || state(first).leader == BrokerId(1)).await;
-    append(&first.partition(id), "b", Until::Committed).await.unwrap();
+    commit(&first.partition(id), "b").await;
 
     third.node.peers().isolated.store(false, Ordering::SeqCst);
     assert_eq!(waiting.await, Err(Unconfirmed::NotLeader));
@@ -550,7 +554,7 @@ async fn a_consumer_reads_from_the_follower_in_its_rack() {
     let [first, _, third] = &members;
     let (near, far) = (first.serve("near").await, third.serve("far").await);
     let leader = third.partition(id);
-    append(&leader, "a", Until::Committed).await.unwrap();
+    commit(&leader, "a").await;
     // The leader answers with records until it knows that the follower has them, and its rack.
     let started = Instant::now();
     let sent = loop {
@@ -568,7 +572,7 @@ async fn a_consumer_reads_from_the_follower_in_its_rack() {
 
     let append_later = async {
         until("a request waits", || !first.partition(id).listeners().is_empty()).await;
-        append(&leader, "b", Until::Committed).await.unwrap();
+        commit(&leader, "b").await;
     };
     let ask_b = ask(1);
     let (found, ()) = tokio::join!(fetch(&near, &ask_b), append_later);
@@ -606,8 +610,8 @@ async fn a_consumer_reads_from_the_follower_in_its_rack() {
     until("the leader knows what was deleted", || !is_sent(0) && is_sent(1)).await;
 
     // Without the follower, the leader has the records.
-    first.replication.stop();
-    append(&leader, "c", Until::Committed).await.unwrap();
+    first.stop_replication().await;
+    commit(&leader, "c").await;
     assert_eq!(values(fetch(&far, &ask(4)).await.records.unwrap()), ["c"]);
 }
 
