@@ -42,6 +42,8 @@ impl Kubernetes {
     pub(super) fn control_plane(&self) -> Result<()> {
         let file = |name: &str| self.run.join(name).display().to_string();
         let kubeconfig = self.kubeconfig().display().to_string();
+        let audit_policy = self.write_audit_policy()?.display().to_string();
+        let audit_file = self.audit_file().display().to_string();
         #[rustfmt::skip]
         self.start("kc", "etcd", &["etcd",
             "--data-dir", &file("etcd"), "--logger", "zap", "--log-level", "warn",
@@ -59,6 +61,7 @@ impl Kubernetes {
             "--kubelet-preferred-address-types", "InternalIP",
             "--feature-gates", "MutatingAdmissionPolicy=true", "--runtime-config", "admissionregistration.k8s.io/v1beta1",
             "--default-not-ready-toleration-seconds", "10", "--default-unreachable-toleration-seconds", "10",
+            "--audit-policy-file", &audit_policy, "--audit-log-path", &audit_file, "--audit-log-maxsize", "2048",
         ])?;
         wait("the API server", Duration::from_secs(60), Duration::from_millis(200), || {
             self.kubectl(&["get", "--raw", "/readyz"]).is_ok()

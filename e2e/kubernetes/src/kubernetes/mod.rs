@@ -10,6 +10,7 @@
 //! a lock sees to that. State lies in a tmpfs (`run`): no flush of etcd or containerd waits for a disk. Volumes of the
 //! brokers lie on the disk beside it.
 
+pub mod audit;
 pub mod clean;
 mod control;
 mod net;

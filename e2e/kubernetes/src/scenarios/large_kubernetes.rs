@@ -4,7 +4,6 @@
 
 use std::ops::Range;
 use std::path::Path;
-use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
 use futures::{StreamExt, TryStreamExt, stream};
@@ -14,6 +13,7 @@ use super::Figures;
 use crate::stage::api::text;
 use crate::stage::cluster::Cluster;
 use crate::stage::nodes::FOREIGN;
+use crate::stage::wait::{s, until};
 use crate::stage::{Stage, manifest};
 
 const NAMESPACE: &str = "e2e-large";
@@ -22,9 +22,7 @@ const VOLUMES_PER_NODE: u32 = 5;
 /// With these, the objects are as large as those of a cloud.
 const NODE_PADDING_BYTES: usize = 11_000;
 const VOLUME_PADDING_BYTES: usize = 1000;
-const RECONCILIATIONS: u32 = 7;
-/// The operator reads and replaces its Lease every two seconds.
-const LEASE_REQUESTS_PER_SECOND: f64 = 1.0;
+const RECONCILIATIONS: usize = 7;
 
 pub async fn run(stage: &Stage, figures: &Figures) -> Result<()> {
     let cluster = Cluster { stage, namespace: NAMESPACE, name: "first" };
@@ -38,22 +36,26 @@ pub async fn run(stage: &Stage, figures: &Figures) -> Result<()> {
     stage.drain(2).await?;
     cluster.wait_degraded("ReplacementBlocked", "kubectl uncordon n2").await?;
 
+    // The reads for the clusters of earlier scenarios would be counted, too.
+    stage.all_cleared().await?;
+
     let operator = stage.operator_pods().await?.into_iter().next().context("no operator")?;
-    let mut requests = Vec::new();
-    for nodes in [0..50, 50..5000] {
+    let grow_and_count = async |nodes: Range<u32>| {
         create_foreign(stage, nodes.clone()).await?;
-        requests.push(requests_per_reconciliation(cluster).await?);
+        let reads = most_reads(cluster).await?;
         figures.add(format!(
-            "{} nodes and {} volumes: {:.1} requests per reconciliation, at most {} MiB",
+            "{} nodes and {} volumes: at most {} reads per reconciliation, and {} MiB",
             nodes.end,
             nodes.end * VOLUMES_PER_NODE,
-            requests[requests.len() - 1],
+            reads.len(),
             peak_mebibytes(stage, &operator)?
         ));
-    }
+        anyhow::Ok(reads)
+    };
+    let small = grow_and_count(0..50).await?;
+    let large = grow_and_count(50..5000).await?;
 
-    // A sample may include one renewal of the Lease more than was subtracted.
-    ensure!(requests[1] <= requests[0] + 2.0, "the requests grow with the size of Kubernetes");
+    ensure!(large.len() <= small.len(), "the reads grow with Kubernetes, from {small:#?} to {large:#?}");
     let now = stage.operator_pods().await?;
     ensure!(
         now[0]["status"]["containerStatuses"] == operator["status"]["containerStatuses"],
@@ -97,31 +99,23 @@ fn foreign_volume(node: u32, number: u32) -> Value {
     volume
 }
 
-/// The median, since other clusters are reconciled too while they are deleted. Only the operator uses a ServiceAccount.
-async fn requests_per_reconciliation(cluster: Cluster<'_>) -> Result<f64> {
-    let requests = || async {
-        let text = cluster.stage.kubectl(&["get", "--raw", "/metrics"]).await?;
-        let of_accounts = [("flow_schema", "service-accounts")];
-        anyhow::Ok(
-            chronik_rig::metrics::Metrics { text }
-                .sum("apiserver_flowcontrol_dispatched_requests_total", &of_accounts),
-        )
-    };
+/// Waits for some reconciliations, and returns the reads of the one that has the most.
+///
+/// Writes are left out: the status quotes the scheduler, whose message changes at any time while nodes are added.
+async fn most_reads(cluster: Cluster<'_>) -> Result<Vec<String>> {
+    let log = cluster.stage.kubernetes.audit_log()?;
+    // A reconciliation begins by reading its ChronikCluster.
+    let object = format!("/namespaces/{}/chronikclusters/{}", cluster.namespace, cluster.name);
 
-    let mut samples = Vec::new();
-    for _ in 0..=RECONCILIATIONS {
-        let reconciliations = cluster.wait_reconciliations(1).await?;
-        samples.push((reconciliations, requests().await?, Instant::now()));
-    }
+    until(format!("{RECONCILIATIONS} reconciliations"), s(180), || async {
+        let reads = log.reads()?;
+        let starts: Vec<usize> = (0..reads.len()).filter(|at| reads[*at].ends_with(&object)).collect();
+        ensure!(starts.len() > RECONCILIATIONS, "only {} have begun", starts.len());
 
-    let between = |pair: &[(f64, f64, Instant)]| {
-        let ((first, before, start), (last, after, end)) = (pair[0], pair[1]);
-        let for_lease = (end - start).as_secs_f64() * LEASE_REQUESTS_PER_SECOND;
-        (after - before - for_lease) / (last - first)
-    };
-    let mut costs: Vec<f64> = samples.windows(2).map(between).collect();
-    costs.sort_by(f64::total_cmp);
-    Ok(costs[costs.len() / 2])
+        let reconciliations = starts.array_windows().map(|[start, next]| &reads[*start..*next]);
+        Ok(reconciliations.max_by_key(|reads| reads.len()).context("no reconciliation")?.to_vec())
+    })
+    .await
 }
 
 fn peak_mebibytes(stage: &Stage, operator: &Value) -> Result<u64> {

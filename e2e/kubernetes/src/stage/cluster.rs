@@ -261,8 +261,8 @@ impl Cluster<'_> {
         .await
     }
 
-    /// Waits until the operator has reconciled clusters so many more times, to show that it does not do something. Returns its count.
-    pub async fn wait_reconciliations(&self, more: u32) -> Result<f64> {
+    /// Waits until the operator has reconciled clusters so many more times, to show that it does not do something.
+    pub async fn wait_reconciliations(&self, more: u32) -> Result<()> {
         let count = || async {
             let operator = self.stage.operator_pods().await?.into_iter().next().context("no operator")?;
             let metrics =
@@ -274,7 +274,7 @@ impl Cluster<'_> {
         until(format!("{more} reconciliations"), LIMIT, || async {
             let now = count().await?;
             ensure!(now >= wanted, "{} are missing", wanted - now);
-            Ok(now)
+            Ok(())
         })
         .await
     }
