@@ -230,8 +230,12 @@ fn state(member: &Member) -> PartitionImage {
 
 /// Appends a record, and fails unless it is committed within a minute.
 async fn commit(partition: &Arc<Partition>, value: &str) {
-    let limit = Instant::now() + Duration::from_secs(60);
-    append(partition, value, Until::Committed).until(limit).await.unwrap();
+    within_a_minute(append(partition, value, Until::Committed)).await.unwrap();
+}
+
+/// Returns `TimedOut` if other brokers take longer, so that a test fails instead of hanging.
+async fn within_a_minute(mut confirmation: Confirmation) -> Result<(), Unconfirmed> {
+    confirmation.until(Instant::now() + Duration::from_secs(60)).await
 }
 
 fn append(partition: &Arc<Partition>, value: &str, until: Until) -> Confirmation {
@@ -277,7 +281,7 @@ async fn records_are_committed_by_the_replicas_in_sync() {
     // Two are enough.
     members[0].start_replication(LAG_MAX_MS, 1);
     members[0].partition(id).replication().notify_subscribers();
-    waiting.await.unwrap();
+    within_a_minute(waiting).await.unwrap();
     until("it has everything", || members[0].high_watermark(id) == 3).await;
     assert_eq!(members[0].values(id).await, ["a", "b", "c"]);
 }
@@ -368,7 +372,7 @@ async fn a_braked_follower_stops_only_the_busy_topic_and_continues_by_itself() {
         () = in_debt => unreachable!(),
         () = stopped => {}
     }
-    held_back.unwrap().await.unwrap();
+    within_a_minute(held_back.unwrap()).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -476,7 +480,7 @@ async fn a_deletion_is_acknowledged_when_all_in_sync_replicas_have_it() {
     let leader = members[2].partition(id);
     for offset in 1..=20 {
         commit(&leader, "a").await;
-        leader.deleter().delete_before(offset).unwrap().unwrap().await.unwrap();
+        within_a_minute(leader.deleter().delete_before(offset).unwrap().unwrap()).await.unwrap();
         assert_eq!(members.each_ref().map(|member| member.partition(id).log_start()), [offset; 3]);
     }
 }
@@ -522,7 +526,7 @@ async fn deposed(min_in_sync: usize) {
     commit(&first.partition(id), "b").await;
 
     third.node.peers().isolated.store(false, Ordering::SeqCst);
-    assert_eq!(waiting.await, Err(Unconfirmed::NotLeader));
+    assert_eq!(within_a_minute(waiting).await, Err(Unconfirmed::NotLeader));
     until("it is in sync again", || state(first).isr.len() == 3).await;
     until("it knows what is committed", || third.high_watermark(id) == 2).await;
     assert_eq!(third.values(id).await, ["a", "b"]);
