@@ -1,8 +1,10 @@
-//! The API server's audit log, which lists the operator's reads one by one.
+//! The API server's audit log, which lists the operator's requests one by one.
 
+use std::fs::File;
+use std::io::{Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use serde::Deserialize;
 use serde_json::json;
 
@@ -19,17 +21,20 @@ struct Event {
 pub struct AuditLog {
     file: PathBuf,
     /// Where its first line begins.
-    start: usize,
+    start: u64,
 }
 
 impl Kubernetes {
     /// Writes the audit policy, and returns its file.
     pub(super) fn write_audit_policy(&self) -> Result<PathBuf> {
         let rules = json!([
-            // The Lease is renewed by the clock, whatever else the operator does.
+            // The Lease and the watches are renewed by the clock, whatever else the operator does.
             {"level": "None", "resources": [{"group": "coordination.k8s.io"}]},
+            {"level": "None", "verbs": ["watch"]},
+            // The status quotes the scheduler, whose message changes at any time while nodes are added.
+            {"level": "None", "resources": [{"group": "chronik.io", "resources": ["chronikclusters/status"]}]},
             // Only the operator uses a ServiceAccount.
-            {"level": "Metadata", "userGroups": ["system:serviceaccounts"], "verbs": ["get", "list"]},
+            {"level": "Metadata", "userGroups": ["system:serviceaccounts"]},
         ]);
         // A request is logged only when it arrives, so that it comes before all that are sent after its response.
         let later_stages = ["ResponseStarted", "ResponseComplete", "Panic"];
@@ -49,23 +54,27 @@ impl Kubernetes {
     /// Opens the audit log at its end.
     pub fn audit_log(&self) -> Result<AuditLog> {
         let file = self.audit_file();
-        let start = whole_lines(&file)?.len();
+        let start = whole_lines(&file, 0)?.len() as u64;
         Ok(AuditLog { file, start })
     }
 }
 
 impl AuditLog {
-    /// The URIs of the reads so far, in the order of their arrival.
-    pub fn reads(&self) -> Result<Vec<String>> {
-        let text = whole_lines(&self.file)?;
-        let new = text.get(self.start..).context("the audit log was rotated")?;
-        new.lines().map(|line| Ok(serde_json::from_str::<Event>(line)?.uri)).collect()
+    /// The URIs of the requests so far, in the order of their arrival.
+    pub fn requests(&self) -> Result<Vec<String>> {
+        let text = whole_lines(&self.file, self.start)?;
+        text.lines().map(|line| Ok(serde_json::from_str::<Event>(line)?.uri)).collect()
     }
 }
 
-/// Leaves out a line that the API server is still writing.
-fn whole_lines(file: &Path) -> Result<String> {
-    let mut text = std::fs::read_to_string(file).with_context(|| file.display().to_string())?;
+/// Reads from the byte `start` on. Leaves out a line that the API server is still writing.
+fn whole_lines(path: &Path, start: u64) -> Result<String> {
+    let mut file = File::open(path).with_context(|| path.display().to_string())?;
+    ensure!(file.metadata()?.len() >= start, "the audit log was rotated");
+    file.seek(SeekFrom::Start(start))?;
+
+    let mut text = String::new();
+    file.read_to_string(&mut text)?;
     text.truncate(text.rfind('\n').map_or(0, |end| end + 1));
     Ok(text)
 }

@@ -36,26 +36,26 @@ pub async fn run(stage: &Stage, figures: &Figures) -> Result<()> {
     stage.drain(2).await?;
     cluster.wait_degraded("ReplacementBlocked", "kubectl uncordon n2").await?;
 
-    // The reads for the clusters of earlier scenarios would be counted, too.
+    // The requests for the clusters of earlier scenarios would be counted, too.
     stage.all_cleared().await?;
 
     let operator = stage.operator_pods().await?.into_iter().next().context("no operator")?;
     let grow_and_count = async |nodes: Range<u32>| {
         create_foreign(stage, nodes.clone()).await?;
-        let reads = most_reads(cluster).await?;
+        let requests = most_requests(cluster).await?;
         figures.add(format!(
-            "{} nodes and {} volumes: at most {} reads per reconciliation, and {} MiB",
+            "{} nodes and {} volumes: at most {} requests per reconciliation, and {} MiB",
             nodes.end,
             nodes.end * VOLUMES_PER_NODE,
-            reads.len(),
+            requests.len(),
             peak_mebibytes(stage, &operator)?
         ));
-        anyhow::Ok(reads)
+        anyhow::Ok(requests)
     };
     let small = grow_and_count(0..50).await?;
     let large = grow_and_count(50..5000).await?;
 
-    ensure!(large.len() <= small.len(), "the reads grow with Kubernetes, from {small:#?} to {large:#?}");
+    ensure!(large.len() <= small.len(), "the requests grow with Kubernetes, from {small:#?} to {large:#?}");
     let now = stage.operator_pods().await?;
     ensure!(
         now[0]["status"]["containerStatuses"] == operator["status"]["containerStatuses"],
@@ -99,21 +99,19 @@ fn foreign_volume(node: u32, number: u32) -> Value {
     volume
 }
 
-/// Waits for some reconciliations, and returns the reads of the one that has the most.
-///
-/// Writes are left out: the status quotes the scheduler, whose message changes at any time while nodes are added.
-async fn most_reads(cluster: Cluster<'_>) -> Result<Vec<String>> {
+/// Waits for some reconciliations, and returns the requests of the one that has the most.
+async fn most_requests(cluster: Cluster<'_>) -> Result<Vec<String>> {
     let log = cluster.stage.kubernetes.audit_log()?;
     // A reconciliation begins by reading its ChronikCluster.
     let object = format!("/namespaces/{}/chronikclusters/{}", cluster.namespace, cluster.name);
 
     until(format!("{RECONCILIATIONS} reconciliations"), s(180), || async {
-        let reads = log.reads()?;
-        let starts: Vec<usize> = (0..reads.len()).filter(|at| reads[*at].ends_with(&object)).collect();
+        let requests = log.requests()?;
+        let starts: Vec<usize> = (0..requests.len()).filter(|at| requests[*at].ends_with(&object)).collect();
         ensure!(starts.len() > RECONCILIATIONS, "only {} have begun", starts.len());
 
-        let reconciliations = starts.array_windows().map(|[start, next]| &reads[*start..*next]);
-        Ok(reconciliations.max_by_key(|reads| reads.len()).context("no reconciliation")?.to_vec())
+        let reconciliations = starts.array_windows().map(|[start, next]| &requests[*start..*next]);
+        Ok(reconciliations.max_by_key(|requests| requests.len()).context("no reconciliation")?.to_vec())
     })
     .await
 }

@@ -124,7 +124,7 @@ pub const ALL: [Scenario; 30] = [
         "helm upgrade from the previous release by the manual, under load; a wrong DNS domain heals"
     ),
     scenario!(upgrade, "from older charts, operator and broker; nothing restarts unasked"),
-    scenario!(large_kubernetes, "the operator's memory and reads beside 5,000 nodes and 25,000 volumes"),
+    scenario!(large_kubernetes, "the operator's memory and requests beside 5,000 nodes and 25,000 volumes"),
 ];
 
 /// What became of a scenario.
