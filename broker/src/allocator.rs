@@ -6,11 +6,11 @@
 //! - It returns unused pages to the kernel only after a delay.
 //! - Each thread has its own pages for each size of block, which stay resident however few of their blocks are in use.
 //!
-//! Memory that is never touched must take no space, so a broker turns transparent huge pages off for its process.
+//! Memory that is never touched must take no space, so a broker has transparent huge pages only where it asks for them.
 #![allow(unsafe_code)]
 
 use std::alloc::{GlobalAlloc, Layout};
-use std::ffi::{c_int, c_long};
+use std::ffi::{c_int, c_long, c_ulong};
 use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -39,6 +39,10 @@ const AMPLE_BELOW_PERCENT: u64 = 30;
 const PURGE_DELAY: c_int = 15;
 /// With mimalloc's default of one second, a quarter of the pages that a backlog is read into have to be faulted in again.
 const USUAL_PURGE_DELAY_MS: c_long = 10_000;
+
+/// `PR_THP_DISABLE_EXCEPT_ADVISED`, which Linux has from 6.18 on.
+const THP_DISABLE_EXCEPT_ADVISED: c_ulong = 1 << 1;
+const THP_SETTING: &str = "/sys/kernel/mm/transparent_hugepage/enabled";
 
 // SAFETY: these are the signatures in `mimalloc.h` and `unistd.h`. The functions take no pointers. Other threads may still see the old
 // value of an option, which only changes when they return memory.
@@ -112,11 +116,19 @@ unsafe impl GlobalAlloc for Allocator {
     }
 }
 
-/// Where transparent huge pages are set to `always`, touching one byte can take 2 MiB. mimalloc's feature `no_thp` only keeps it
-/// from asking for them.
-pub fn disable_huge_pages() {
-    if let Err(e) = rustix::thread::disable_transparent_huge_pages(true) {
-        tracing::warn!("cannot turn off transparent huge pages, so the broker may need more memory: {e}");
+/// Where transparent huge pages are set to `always`, touching one byte can take 2 MiB. This leaves them to the buffers of direct
+/// writes, or turns them off if the kernel cannot do that.
+pub fn limit_huge_pages() {
+    let [disable, except_advised, unused]: [c_ulong; 3] = [1, THP_DISABLE_EXCEPT_ADVISED, 0];
+    // SAFETY: this option takes no pointers.
+    if unsafe { libc::prctl(libc::PR_SET_THP_DISABLE, disable, except_advised, unused, unused) } == 0 {
+        return;
+    }
+
+    // mimalloc's feature `no_thp` may have turned them off, so they may have to be turned on again.
+    let are_on_request = std::fs::read_to_string(THP_SETTING).is_ok_and(|modes| modes.contains("[madvise]"));
+    if let Err(e) = rustix::thread::disable_transparent_huge_pages(!are_on_request) {
+        tracing::warn!("cannot limit transparent huge pages, so the broker may need more memory: {e}");
     }
 }
 

@@ -209,7 +209,7 @@ fn run_broker(args: &BrokerArgs) -> Result<()> {
 
     let process = ProcessContext::current();
     let config = Config::load(args, &process)?;
-    allocator::disable_huge_pages();
+    allocator::limit_huge_pages();
     allocator::keep_freed_memory();
     if let Some(limit) = process.memory_limit {
         allocator::watch(limit).context("cannot start the thread `allocator`")?;

@@ -2,7 +2,9 @@
 
 use anyhow::{Result, ensure};
 use chronik_client::Move;
+use chronik_rig::process::Run;
 
+use crate::common::PROGRAM;
 use crate::common::cluster::{Cluster, eventually};
 use crate::logs::{now_ms, produce, read, topic};
 
@@ -163,13 +165,37 @@ async fn all_records_that_the_leader_lacks_are_set_aside_before_a_replica_is_cop
     Ok(())
 }
 
+/// The sizes of the mappings of a process that may get transparent huge pages, in KiB.
+fn mappings_for_huge_pages(pid: u32) -> Result<Vec<u64>> {
+    let (mut sizes, mut size_kib) = (Vec::new(), 0);
+    for line in std::fs::read_to_string(format!("/proc/{pid}/smaps"))?.lines() {
+        match line.split_whitespace().collect::<Vec<_>>()[..] {
+            ["Size:", kib, _] => size_kib = kib.parse()?,
+            ["THPeligible:", "1"] => sizes.push(size_kib),
+            _ => {}
+        }
+    }
+    Ok(sizes)
+}
+
+/// `cargo xtask kernel` checks an older kernel that has them set to `always`.
 #[test]
-fn a_broker_uses_no_transparent_huge_pages() -> Result<()> {
+fn a_broker_uses_transparent_huge_pages_only_for_direct_writes() -> Result<()> {
     let dir = tempfile::tempdir()?;
-    let mut broker = crate::common::start(dir.path(), "")?;
+    let settings = "chronik.segment.direct.writes: always\nchronik.wal.bypass: always";
+    let mut broker = crate::common::start(dir.path(), settings)?;
     broker.wait_ready()?;
-    let status = std::fs::read_to_string(format!("/proc/{}/status", broker.pid()))?;
-    // Linux has this line from 5.0 on.
-    ensure!(!status.contains("THP_enabled:\t1"), "{status}");
+    assert_eq!(mappings_for_huge_pages(broker.pid())?, [0; 0]);
+
+    let load =
+        "bench --quiet --producers 1 --record-bytes 1000 --records-per-batch 200 --warmup 0 --duration 0.2";
+    Run::new(PROGRAM).args(load.split(' ')).args(["--bootstrap", &broker.bootstrap]).output()?;
+
+    let modes = std::fs::read_to_string("/sys/kernel/mm/transparent_hugepage/enabled").unwrap_or_default();
+    let sizes = mappings_for_huge_pages(broker.pid())?;
+    ensure!(
+        sizes == [18 << 10] || (sizes.is_empty() && !modes.contains("[madvise]")),
+        "{sizes:?} with {modes}"
+    );
     Ok(())
 }

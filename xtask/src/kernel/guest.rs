@@ -64,6 +64,9 @@ fn check_broker(cgroup: &Cgroup, engine: &str, engine_line: &str, workers_line: 
     }
     let direct_bytes = broker.metrics()?.value("chronik_log_direct_written_bytes_total", &[]);
     ensure!(direct_bytes > Some(0.0), "no segment was written directly");
+    // This kernel has transparent huge pages set to `always`, and cannot limit them to the buffers of direct writes.
+    let status = fs::read_to_string(format!("/proc/{}/status", broker.pid()))?;
+    ensure!(status.contains("THP_enabled:\t0"), "the broker may use transparent huge pages:\n{status}");
 
     let count = keeps_records(&mut broker, || Command::new(PROGRAM), &dir)?;
     broker.stop()?;

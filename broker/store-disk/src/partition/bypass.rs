@@ -4,7 +4,7 @@
 //! later entries wait in it for a [bypass thread](super::disk::bypass_threads), which passes them on, a run as its item.
 
 use std::collections::VecDeque;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex};
 use std::time::{Duration, Instant};
 
@@ -14,7 +14,7 @@ use chronik_base_protocol::record_batch::patch_base;
 use chronik_base_threads::{lock, wait_while};
 use chronik_logic_data::flow::bypass::AwaitedBy;
 use chronik_logic_data::store::bypass_item::BypassItem;
-use chronik_logic_data::wal::format::{BLOCK, EntryKind, GroupBuffer, Item};
+use chronik_logic_data::wal::format::{EntryKind, GroupBuffer, Item};
 
 use super::Partition;
 use crate::flow::fair_queue::{Reservation, Size};
@@ -44,8 +44,6 @@ pub(super) struct BypassQueue {
     /// Notified when records become durable. It belongs to the partition's lock.
     flushed: Condvar,
     failed_at: Mutex<Option<Instant>>,
-    /// Where the last run has ended within its block of the segment. The next one probably begins there.
-    end_in_block: AtomicUsize,
 }
 
 /// Consecutive entries, joined into one with the bytes as they are stored.
@@ -203,11 +201,7 @@ impl<'a> Bypass<'a> {
 
     /// Copies the entries into one buffer, as the log would, and so releases the memory of their requests.
     fn join(self, parts: Vec<Entry>, bytes: usize) -> Option<LargeRun> {
-        // A direct write needs no further copy of a run that is aligned in memory as it is in its file.
-        let is_direct = self.partition.writes_directly(bytes as u64);
-        let lead = if is_direct { self.queue().end_in_block.load(Ordering::Relaxed) } else { 0 };
-        let mut buffer = self.partition.disk.wal.buffer(lead + bytes);
-        buffer.append_zeros(lead);
+        let mut buffer = self.partition.disk.wal.buffer(bytes);
         for part in &parts {
             let start = buffer.as_ref().len();
             buffer.append(&part.body);
@@ -222,7 +216,7 @@ impl<'a> Bypass<'a> {
         let joined = parts.len();
         let last = parts.into_iter().next_back()?;
         Some(LargeRun {
-            entry: Entry { first, records, patch: false, body: buffer.into_bytes().slice(lead..), ..last },
+            entry: Entry { first, records, patch: false, body: buffer.into_bytes(), ..last },
             joined,
         })
     }
@@ -268,7 +262,6 @@ impl<'a> Bypass<'a> {
     pub fn log_item(self, run: Entry, item: &BypassItem) {
         let disk = &self.partition.disk;
         let size = Size { records: u64::from(run.records), bytes: run.body.len() as u64 };
-        self.queue().end_in_block.store(item.segment.bytes as usize % BLOCK, Ordering::Relaxed);
         if item.earlier.len() >= LISTED_FILES_MAX {
             disk.work.request(|tasks| tasks.checkpoint_soon = true);
         }

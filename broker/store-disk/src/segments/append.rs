@@ -3,22 +3,23 @@
 //! A direct write consists of whole blocks. It repeats the bytes that its first block has already, and fills its last block with
 //! zeros, which are no part of the segment.
 
+mod buffer;
 #[cfg(test)]
 mod tests;
 
 use std::fs::File;
-use std::io::{self, IoSlice};
+use std::io::{self, IoSlice, Read};
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use chronik_base_protocol::ids::Offset;
 use chronik_logic_data::simulated_bug;
-use chronik_logic_data::wal::format::{BLOCK, GroupBuffer};
+use chronik_logic_data::wal::format::BLOCK;
 use rustix::fs::{OFlags, fcntl_setfl};
 
+use self::buffer::with_buffer;
 use super::chunk::bytes_in;
-use crate::wal::buffer::AlignedBuf;
 use crate::wal::files::write_back;
 
 /// The batches at the end of a file that are not flushed yet. The thread that has appended them writes them without a lock.
@@ -66,20 +67,18 @@ impl Append {
 
     /// Blocks until the device has the bytes. Returns `None` if the file system refuses direct writes.
     pub fn write_direct(&self) -> io::Result<Option<Written>> {
-        let lead = self.at as usize % BLOCK;
         let before = match &self.last_block {
             Some(remembered) => remembered.clone(),
-            None => self.read_before(lead)?,
+            None => self.read_before(self.at as usize % BLOCK)?,
         };
-        let (blocks, last_block) = in_blocks(&before, &self.pieces);
 
         let written = fcntl_setfl(&self.file, OFlags::DIRECT)
             .map_err(io::Error::from)
-            .and_then(|()| write_all_at(&self.file, &blocks, self.at - lead as u64));
+            .and_then(|()| self.write_blocks(&before));
         fcntl_setfl(&self.file, OFlags::empty())?;
 
         match written {
-            Ok(()) => Ok(Some(Written { file: self.file.clone(), last_block: Some(last_block) })),
+            Ok(last_block) => Ok(Some(Written { file: self.file.clone(), last_block: Some(last_block) })),
             Err(e) if e.raw_os_error() == Some(libc::EINVAL) => Ok(None),
             Err(e) => {
                 // If this fails too, a repair has to restore the block's batches.
@@ -89,9 +88,23 @@ impl Append {
         }
     }
 
+    /// Returns the bytes after the last whole block.
+    fn write_blocks(&self, before: &Bytes) -> io::Result<Bytes> {
+        let mut at = self.at - before.len() as u64;
+        let write = |blocks: &[u8]| {
+            self.file.write_all_at(blocks, at)?;
+            at += blocks.len() as u64;
+            Ok(())
+        };
+        let pieces = std::iter::once(before).chain(&self.pieces);
+        with_buffer(before.len() + self.bytes() as usize, |buffer| in_blocks(pieces, buffer, write))
+    }
+
     /// A direct write that has failed leaves its first block undefined, whose bytes `before` the append may be acknowledged.
     fn restore_before(&self, before: &[u8]) -> io::Result<()> {
-        self.file.write_all_at(&padded_copy(&[before]), self.at - before.len() as u64)?;
+        let mut block = before.to_vec();
+        block.resize(before.len().next_multiple_of(BLOCK), 0);
+        self.file.write_all_at(&block, self.at - before.len() as u64)?;
         self.file.sync_data()
     }
 
@@ -124,44 +137,29 @@ impl Written {
     }
 }
 
-/// Returns aligned buffers with `before`, the `pieces` and zeros up to the end of a block; and the bytes before these zeros in that
-/// block. The whole blocks of the last piece are not copied if they are aligned in memory as they will be in the file.
-fn in_blocks(before: &[u8], pieces: &[Bytes]) -> (Vec<Bytes>, Bytes) {
-    let mut parts: Vec<&[u8]> = std::iter::once(before).chain(pieces.iter().map(Bytes::as_ref)).collect();
-    let mut blocks = Vec::new();
-
-    if let Some(last) = pieces.last() {
-        let last_at = len_of(&parts) - last.len();
-        let from = last_at.next_multiple_of(BLOCK) - last_at;
-        let to = from + last.len().saturating_sub(from) / BLOCK * BLOCK;
-        if from < to && last.as_ptr().addr() % BLOCK == last_at % BLOCK {
-            parts.pop();
-            parts.push(&last[..from]);
-            blocks.extend([padded_copy(&parts), last.slice(from..to)]);
-            parts = vec![&last[to..]];
+/// Passes the `pieces` to `write`, one `buffer` at a time, with zeros up to the end of a block. Returns the bytes before these zeros
+/// in that block.
+fn in_blocks<'a>(
+    pieces: impl IntoIterator<Item = &'a Bytes>,
+    buffer: &mut [u8],
+    mut write: impl FnMut(&[u8]) -> io::Result<()>,
+) -> io::Result<Bytes> {
+    let mut filled = 0;
+    for mut unread in pieces.into_iter().map(Bytes::as_ref) {
+        while !unread.is_empty() {
+            if filled == buffer.len() {
+                write(buffer)?;
+                filled = 0;
+            }
+            filled += unread.read(&mut buffer[filled..])?;
         }
     }
 
-    let rest = padded_copy(&parts);
-    let len = len_of(&parts);
-    // A slice would keep the whole buffer alive.
-    let last_block = Bytes::copy_from_slice(&rest[len - len % BLOCK..len]);
-    blocks.push(rest);
-    (blocks, last_block)
-}
-
-fn len_of(parts: &[&[u8]]) -> usize {
-    parts.iter().map(|part| part.len()).sum()
-}
-
-fn padded_copy(parts: &[&[u8]]) -> Bytes {
-    let len = len_of(parts);
-    let mut buffer = AlignedBuf::with_capacity(len, None);
-    for part in parts {
-        buffer.append(part);
-    }
-    buffer.append_zeros(len.next_multiple_of(BLOCK) - len);
-    buffer.into_bytes()
+    // Without the zeros, the file would end with records of another partition.
+    let padded = filled.next_multiple_of(BLOCK);
+    buffer[filled..padded].fill(0);
+    write(&buffer[..padded])?;
+    Ok(Bytes::copy_from_slice(&buffer[filled - filled % BLOCK..filled]))
 }
 
 /// Writes the pieces one after the other, without joining them first.

@@ -115,24 +115,38 @@ proptest! {
     }
 
     #[test]
-    fn blocks_are_aligned_and_have_all_bytes(before in 0..BLOCK, sizes in prop::collection::vec(1..3 * BLOCK, 1..4), is_in_place: bool) {
-        let mut expected: Vec<u8> = (0..before + sizes.iter().sum::<usize>()).map(|at| (at % 251) as u8 + 1).collect();
-        let shift = usize::from(!is_in_place);
-        let memory = padded_copy(&[&[0][..shift], &expected]).slice(shift..);
-        let mut at = before;
-        let pieces: Vec<Bytes> = sizes.iter().map(|size| memory.slice(at..{ at += size; at })).collect();
+    fn blocks_have_all_bytes_and_none_of_an_earlier_write(
+        sizes in prop::collection::vec(prop_oneof![0..3 * BLOCK, Just(0), Just(BLOCK)], 1..5),
+        buffer_blocks in 1..4usize,
+    ) {
+        let len = sizes.iter().sum();
+        let mut expected: Vec<u8> = (0..len).map(|at| (at % 251) as u8 + 1).collect();
+        let mut rest = Bytes::from(expected.clone());
+        let pieces: Vec<Bytes> = sizes.iter().map(|size| rest.split_to(*size)).collect();
 
-        let (blocks, last_block) = in_blocks(&expected[..before], &pieces);
-        prop_assert_eq!(&last_block[..], &expected[at - at % BLOCK..]);
-        expected.resize(at.next_multiple_of(BLOCK), 0);
-        prop_assert!(blocks.concat() == expected);
-        for block in blocks.iter().filter(|block| !block.is_empty()) {
-            prop_assert_eq!((block.as_ptr().addr() % BLOCK, block.len() % BLOCK), (0, 0));
-        }
+        let mut writes = Vec::new();
+        let write = |blocks: &[u8]| {
+            writes.push(blocks.to_vec());
+            Ok(())
+        };
+        let last_block = in_blocks(&pieces, &mut vec![0xee; buffer_blocks * BLOCK], write).unwrap();
 
-        let is_shared = blocks.iter().any(|block| memory.as_ptr_range().contains(&block.as_ptr()));
-        prop_assert!(is_shared || !is_in_place || sizes[sizes.len() - 1] < 2 * BLOCK, "the last piece is not copied");
+        prop_assert_eq!(&last_block[..], &expected[len - len % BLOCK..]);
+        expected.resize(len.next_multiple_of(BLOCK), 0);
+        prop_assert!(writes.concat() == expected);
+        prop_assert!(writes.iter().all(|blocks| blocks.len() % BLOCK == 0));
     }
+}
+
+#[test]
+fn a_direct_write_may_be_larger_than_its_buffer() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut fixture = Fixture::new(dir.path());
+    for value_bytes in [700, 5 << 20, 700] {
+        fixture.take(&Step::Append { value_bytes, is_direct: true, end: End::Synced });
+    }
+    fixture.take(&Step::Seal);
+    assert!(fixture.contents() == fixture.batches.concat());
 }
 
 #[test]
