@@ -74,7 +74,7 @@ impl Headline {
     /// The comparison in words, so that nobody has to know whether more is better.
     pub fn verdict(&self) -> String {
         if self.is_noise {
-            "about equal".to_owned()
+            "within noise".to_owned()
         } else if self.advantage >= 1.0 {
             format!("{:.1}× better", self.advantage)
         } else {

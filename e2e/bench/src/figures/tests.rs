@@ -25,7 +25,7 @@ fn table(lines: Vec<Line>) -> Table {
     Table { lines, ..Table::new(&READINGS) }
 }
 
-/// Chronik has twice Kafka's rate, and a p99 that is worse within the noise.
+/// Chronik has twice Kafka's rate, and a p99 that is worse within noise.
 fn example() -> Table {
     table(vec![
         line("Chronik", &[[2000.0, 3.0], [2100.0, 1.0], [1900.0, 4.0]], 0.6),
@@ -157,7 +157,7 @@ fn a_verdict_says_who_is_ahead_whether_more_or_less_is_better() {
 
     assert_eq!([of_rate([&[30.0], &[10.0]]), of_rate([&[10.0], &[25.0]])], ["3.0× better", "2.5× worse"]);
     assert_eq!([of_cpu([&[10.0], &[30.0]]), of_cpu([&[25.0], &[10.0]])], ["3.0× better", "2.5× worse"]);
-    assert_eq!(of_rate([&[9.0, 20.0], &[10.0, 11.0]]), "about equal");
+    assert_eq!(of_rate([&[9.0, 20.0], &[10.0, 11.0]]), "within noise");
 }
 
 #[test]
