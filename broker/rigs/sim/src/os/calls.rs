@@ -217,10 +217,10 @@ replace! {
         files::read(fd, slice::from_raw_parts_mut(buffer, len), Some(at as u64)).map(|len| len as isize)
     };
     fn pwrite64(fd: c_int, bytes: *const u8, len: usize, at: i64) -> isize => {
-        files::write(fd, slice::from_raw_parts(bytes, len), Some(at as u64)).map(|len| len as isize)
+        files::write(fd, &[slice::from_raw_parts(bytes, len)], Some(at as u64)).map(|len| len as isize)
     };
     fn pwritev64(fd: c_int, parts: *const libc::iovec, count: c_int, at: i64) -> isize => {
-        files::write_parts(fd, &slices_of(parts, count), at as u64).map(|len| len as isize)
+        files::write(fd, &slices_of(parts, count), Some(at as u64)).map(|len| len as isize)
     };
     fn lseek64(fd: c_int, offset: i64, whence: c_int) -> i64 => files::seek(fd, offset, whence).map(|at| at as i64);
     fn ftruncate64(fd: c_int, size: i64) -> c_int => files::truncate(fd, size as u64).map(zero);
@@ -344,7 +344,7 @@ fn write_bytes(fd: c_int, bytes: &[u8]) -> Result<isize, Errno> {
             threads::maybe_preempt();
             bytes.len()
         }
-        _ => files::write(fd, bytes, None)?,
+        _ => files::write(fd, &[bytes], None)?,
     };
     Ok(bytes.len() as isize)
 }

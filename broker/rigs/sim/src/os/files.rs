@@ -342,8 +342,25 @@ pub(super) fn read(fd: i32, buffer: &mut [u8], at: Option<u64>) -> Result<usize,
     })
 }
 
-/// Writes at an offset, or at the file's position.
-pub(super) fn write(fd: i32, bytes: &[u8], at: Option<u64>) -> Result<usize, Errno> {
+/// Writes the buffers one after the other at an offset, or at the file's position.
+pub(super) fn write(fd: i32, parts: &[&[u8]], at: Option<u64>) -> Result<usize, Errno> {
+    check_alignment(fd, parts, at)?;
+    match parts {
+        [bytes] => write_joined(fd, bytes, at),
+        _ => write_joined(fd, &parts.concat(), at),
+    }
+}
+
+/// Like Linux, refuses a direct write unless all of it is aligned.
+fn check_alignment(fd: i32, parts: &[&[u8]], at: Option<u64>) -> Result<(), Errno> {
+    let file = world(|world| world.file(fd).copied())?;
+    let offset = at.unwrap_or(file.position) as usize;
+    let numbers = parts.iter().flat_map(|part| [part.as_ptr().addr(), part.len()]);
+    let is_aligned = numbers.chain([offset]).all(|number| number.is_multiple_of(BLOCK_BYTES));
+    if file.flags & libc::O_DIRECT != 0 && !is_aligned { Err(libc::EINVAL) } else { Ok(()) }
+}
+
+fn write_joined(fd: i32, bytes: &[u8], at: Option<u64>) -> Result<usize, Errno> {
     world(|world| world.trace_bytes(bytes));
     let (flags, has_grown) = on_file(fd, false, |disk, file| {
         disk.check_writable(file.dir)?;
@@ -364,16 +381,6 @@ pub(super) fn write(fd: i32, bytes: &[u8], at: Option<u64>) -> Result<usize, Err
         flush(fd)?;
     }
     Ok(bytes.len())
-}
-
-/// Writes several buffers at an offset. Like Linux, it refuses a direct write unless all of it is aligned.
-pub(super) fn write_parts(fd: i32, parts: &[&[u8]], at: u64) -> Result<usize, Errno> {
-    let is_direct = world(|world| world.file(fd).map(|file| file.flags))? & libc::O_DIRECT != 0;
-    let numbers = parts.iter().flat_map(|part| [part.as_ptr().addr(), part.len()]);
-    if is_direct && !numbers.chain([at as usize]).all(|number| number.is_multiple_of(BLOCK_BYTES)) {
-        return Err(libc::EINVAL);
-    }
-    write(fd, &parts.concat(), Some(at))
 }
 
 pub(super) fn seek(fd: i32, offset: i64, whence: i32) -> Result<u64, Errno> {
