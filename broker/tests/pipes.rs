@@ -4,7 +4,8 @@ mod seeded;
 
 use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader, Read};
-use std::process::{Child, ExitStatus, Stdio};
+use std::os::unix::process::{CommandExt, ExitStatusExt};
+use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
@@ -30,7 +31,9 @@ impl Tool {
         stdout: impl Into<Stdio>,
         stderr: impl Into<Stdio>,
     ) -> Result<Tool> {
-        Ok(Tool(cluster.shell.command(line).stdout(stdout).stderr(stderr).spawn()?))
+        let mut command = cluster.shell.command(line);
+        restore_interrupt(&mut command);
+        Ok(Tool(command.stdout(stdout).stderr(stderr).spawn()?))
     }
 
     fn signal(&mut self, signal: Signal) -> Result<()> {
@@ -51,6 +54,18 @@ impl Drop for Tool {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();
+    }
+}
+
+/// A script's background jobs ignore SIGINT. A tool would inherit that, and miss a signal that arrives before it has a handler.
+#[allow(unsafe_code)]
+fn restore_interrupt(command: &mut Command) {
+    // SAFETY: `signal` is async-signal-safe, and gets no handler to call.
+    unsafe {
+        command.pre_exec(|| {
+            libc::signal(libc::SIGINT, libc::SIG_DFL);
+            Ok(())
+        });
     }
 }
 
@@ -106,6 +121,18 @@ async fn a_blocked_reader_holds_up_no_commit_no_rebalance_and_no_signal() -> Res
     let mut printed = numbers(&[of_first, of_second.clone(), of_last].concat())?;
     printed.sort_unstable();
     assert!(!of_second.is_empty() && printed.into_iter().eq(0..RECORDS), "{group}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_interrupt_right_after_the_start_ends_a_member() -> Result<()> {
+    let cluster = Cluster::new(1, SETTINGS)?;
+    cluster.expect("topics create t", "").await?;
+    let mut member = Tool::start(&cluster, "consume t --group g --follow", Stdio::null(), Stdio::inherit())?;
+
+    member.signal(Signal::INT)?;
+    let status = member.wait()?;
+    assert!(status.success() || status.signal() == Some(libc::SIGINT), "{status}");
     Ok(())
 }
 
