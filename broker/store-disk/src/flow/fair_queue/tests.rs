@@ -25,6 +25,9 @@ impl Rig {
         let id = storage.create_topic("t");
         storage.settle();
         let disk = storage.partition(id).unwrap().disk.clone();
+        // The WAL resizes the queues after it has delivered a group, and would overwrite these sizes.
+        disk.wal.stop();
+
         // Groups of 256 KiB, of which the device needs three.
         let mut estimates = DiskEstimates::default();
         estimates.wrote_group(Write { bytes: 4096, took_us: 2_000, ended_us: 2_000, is_contended: false });
