@@ -121,10 +121,10 @@ replace! {
         Ok(read as isize)
     };
     fn write(fd: c_int, bytes: *const c_void, len: usize) -> isize where fd >= FIRST_FD => {
-        write_bytes(fd, slice::from_raw_parts(bytes.cast(), len))
+        write_parts(fd, &[slice::from_raw_parts(bytes.cast(), len)])
     };
     fn writev(fd: c_int, parts: *const libc::iovec, count: c_int) -> isize where fd >= FIRST_FD => {
-        write_bytes(fd, &slices_of(parts, count).concat())
+        write_parts(fd, &slices_of(parts, count))
     };
     fn fcntl(fd: c_int, command: c_int, arg: usize) -> c_int where fd >= FIRST_FD => {
         world(|world| match (command, world.object(fd)?) {
@@ -198,7 +198,7 @@ replace! {
         Ok(0)
     };
     fn send(fd: c_int, bytes: *const u8, len: usize, flags: c_int) -> isize where fd >= FIRST_FD => {
-        write_bytes(fd, slice::from_raw_parts(bytes, len))
+        write_parts(fd, &[slice::from_raw_parts(bytes, len)])
     };
     fn recv(fd: c_int, buffer: *mut u8, len: usize, flags: c_int) -> isize where fd >= FIRST_FD => {
         let (buffer, peek) = (slice::from_raw_parts_mut(buffer, len), flags & libc::MSG_PEEK != 0);
@@ -336,17 +336,18 @@ unsafe fn futex(
     if threads::futex_wait(word as usize, until) { Ok(0) } else { Err(libc::ETIMEDOUT) }
 }
 
-fn write_bytes(fd: c_int, bytes: &[u8]) -> Result<isize, Errno> {
+fn write_parts(fd: c_int, parts: &[&[u8]]) -> Result<isize, Errno> {
+    let len: usize = parts.iter().map(|part| part.len()).sum();
     match world(|world| world.object(fd))? {
-        Object::Socket(socket) => world(|world| world.send(socket, bytes.to_vec()))?,
+        Object::Socket(socket) => world(|world| world.send(socket, parts.concat()))?,
         Object::Counter(counter) => {
             world(|world| world.expire(counter));
             threads::maybe_preempt();
-            bytes.len()
+            len
         }
-        _ => files::write(fd, &[bytes], None)?,
+        _ => files::write(fd, parts, None)?,
     };
-    Ok(bytes.len() as isize)
+    Ok(len as isize)
 }
 
 fn read_address(address: &sockaddr_in) -> SocketAddrV4 {
