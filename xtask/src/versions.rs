@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result};
-use chronik_rig::workspace::succeed;
+use chronik_rig::workspace::{profile_dir_name, succeed};
 
 /// The last version whose clusters have a single broker.
 pub const FIRST: &str = "512d7ad";
@@ -28,8 +28,10 @@ pub fn build_all(root: &Path) -> Result<()> {
 }
 
 /// A directory with these programs of a commit. They are built once, and nothing else is kept.
+///
+/// They run for a few minutes under a light load, so optimising them would take far longer than the tests.
 pub fn programs_of(root: &Path, commit: &str, programs: &[Program]) -> Result<PathBuf> {
-    build_once(root, commit, programs, "ci")
+    build_once(root, commit, programs, "dev")
 }
 
 /// The broker of [`LAST_RELEASE`], as it is in the images.
@@ -50,9 +52,13 @@ fn build_once(root: &Path, commit: &str, programs: &[Program], profile: &str) ->
     // In the usual target directory, they would replace the current programs.
     let build = ["build", "--locked", "--profile", profile, "--target-dir", "target"];
     let packages = missing.iter().flat_map(|(package, _)| ["-p", package]);
-    succeed(crate::cargo().args(build).args(packages).current_dir(&source))?;
+    // Neither is of use in a single build, and debug information would go into the images.
+    let settings = [("CARGO_INCREMENTAL", "0"), ("CARGO_PROFILE_DEV_DEBUG", "false")];
+    succeed(crate::cargo().args(build).args(packages).envs(settings).current_dir(&source))?;
+
+    let built = source.join("target").join(profile_dir_name(profile));
     for (_, name) in missing {
-        std::fs::rename(source.join("target").join(profile).join(name), dir.join(name))?;
+        std::fs::rename(built.join(name), dir.join(name))?;
     }
     std::fs::remove_dir_all(&source)?;
     Ok(dir)

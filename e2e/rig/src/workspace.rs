@@ -38,7 +38,12 @@ pub fn build_command(profile: &str, programs: &[&str]) -> Command {
 
 /// Where the programs of a profile are built.
 pub fn profile_dir(root: &Path, profile: &str) -> PathBuf {
-    target_dir(root).join(if profile == "dev" { "debug" } else { profile })
+    target_dir(root).join(profile_dir_name(profile))
+}
+
+/// The name of that directory.
+pub fn profile_dir_name(profile: &str) -> &str {
+    if profile == "dev" { "debug" } else { profile }
 }
 
 /// Where one of them is built.
