@@ -61,7 +61,11 @@ impl Kubernetes {
     pub(super) fn load_image(&self, node: u32, archive: &Path) -> Result<()> {
         let import = ["ctr", "-n", "k8s.io", "images", "import", "--snapshotter", "overlayfs"];
         let loaded = output(self.in_node(node)?.args(import).arg(archive));
-        loaded.map(drop).with_context(|| format!("loading {} into n{node}", archive.display()))
+        loaded.with_context(|| format!("loading {} into n{node}", archive.display()))?;
+
+        // The layers are unpacked now. Their archives would take as much memory again, on each node.
+        let prune = ["ctr", "-n", "k8s.io", "content", "prune", "references"];
+        output(self.in_node(node)?.args(prune)).map(drop)
     }
 
     /// The node dies at once: kubelet, proxy, containerd, and every container of it.
