@@ -41,6 +41,10 @@ pub async fn inject(run: &Run) {
         }
     };
     tokio::join!(storm(true), storm(!one_in(4)), storm(one_in(3)));
+
+    if run.mix.has(Feature::UncleanElections) && run.mix.destroys_data() {
+        crate::damage::repair_unclean_topic(run).await;
+    }
     outlast(run).await;
 }
 

@@ -24,6 +24,8 @@ const LOOK_EVERY: Duration = Duration::from_millis(700);
 const REPORTS_SETTLE: Duration = Duration::from_millis(1300);
 /// Brokers that no report has named are started after this time.
 const START_ALL_AFTER: Duration = Duration::from_secs(12);
+/// Long enough for a partition to be repaired without an administrator, if it can be.
+const ATTEND_EVERY: Duration = Duration::from_secs(30);
 
 pub struct Administrator<'a> {
     run: &'a Run,
@@ -61,6 +63,16 @@ impl<'a> Administrator<'a> {
             } else if now() > unchanged_since + REPORTS_SETTLE {
                 self.take_next_step(&std::mem::take(&mut last_reports)).await;
             }
+        }
+    }
+
+    /// Follows the runbook for one topic only, and never returns. All others must recover by themselves.
+    pub async fn attend_to(&mut self, topic: Topic) {
+        loop {
+            sleep(ATTEND_EVERY).await;
+            let (mut reports, _) = self.reports().await;
+            reports.retain(|report| report.topic == topic.name());
+            self.take_next_step(&reports).await;
         }
     }
 

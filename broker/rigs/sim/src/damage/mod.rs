@@ -17,6 +17,7 @@ use crate::clients::damaged::{Expected, Load};
 use crate::clients::undo_all_decommissions;
 use crate::cluster::wait_until_ended;
 use crate::mix::Feature;
+use crate::oracle::Topic;
 use crate::os::{HostId, world};
 use crate::random::{number, one_in, pause, pick};
 use crate::report::ensure;
@@ -131,6 +132,17 @@ fn crash(run: &Run, id: HostId) {
     run.cluster.broker(id).stays_down.set(true);
     let is_killed = one_in(4);
     world(|world| if is_killed { world.kill(id) } else { world.cut_power(id) });
+}
+
+/// Waits until the cluster is well. Damage to a write-ahead log may have hit the unclean topic's only replica that is in sync, which
+/// then stays fenced until an administrator decides.
+pub async fn repair_unclean_topic(run: &Run) {
+    let mut administrator = Administrator::new(run, false);
+    tokio::select! {
+        biased;
+        _ = run.cluster.wait_until_well() => {}
+        () = administrator.attend_to(Topic::Unclean) => {}
+    }
 }
 
 /// Starts the brokers in any order. One may stay down, until the administrator needs it.
