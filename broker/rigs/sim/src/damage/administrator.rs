@@ -7,13 +7,13 @@ use chronik_base_protocol::ids::TopicIdPartition;
 use chronik_logic_data::fence_report::{FENCES_TAG, FenceReport, FenceState, Holder};
 use chronik_logic_data::internal_topics::TRANSACTIONS_TOPIC;
 use chronik_store_disk::logs::acceptance::accept_losses;
-use kafka_protocol::messages::DescribeClusterRequest;
+use kafka_protocol::messages::{DescribeClusterRequest, MetadataRequest};
 use reqwest::Method;
 use serde_json::Value;
 use tokio::time::sleep;
 
 use crate::clients::{Operator, Route};
-use crate::cluster::{run_tool, wait_until_ended};
+use crate::cluster::{partitions_of, run_tool, wait_until_ended};
 use crate::oracle::Topic;
 use crate::os::{HostId, now};
 use crate::report::{ensure, fail};
@@ -66,13 +66,17 @@ impl<'a> Administrator<'a> {
         }
     }
 
-    /// Follows the runbook for one topic only, and never returns. All others must recover by themselves.
+    /// Follows the runbook for a fenced replica of this topic if no other is in sync. Everything else must recover by itself. Never
+    /// returns.
     pub async fn attend_to(&mut self, topic: Topic) {
         loop {
             sleep(ATTEND_EVERY).await;
-            let (mut reports, _) = self.reports().await;
-            reports.retain(|report| report.topic == topic.name());
-            self.take_next_step(&reports).await;
+            let (reports, _) = self.reports().await;
+            for report in reports.into_iter().filter(|report| report.topic == topic.name()) {
+                if is_no_other_in_sync(topic, &report).await {
+                    self.take_next_step(&[report]).await;
+                }
+            }
         }
     }
 
@@ -141,4 +145,13 @@ impl<'a> Administrator<'a> {
         tracing::info!("the administrator has accepted the loss on broker {id}");
         broker.stays_down.set(false);
     }
+}
+
+/// By the cluster's metadata, so that a wrong report does not get a replica help that it must not need.
+async fn is_no_other_in_sync(topic: Topic, report: &FenceReport) -> bool {
+    let request = MetadataRequest::default().with_topics(None);
+    let Some(metadata) = Route::to(report.broker.0 as HostId).call(12, &request).await else { return false };
+    partitions_of(&metadata, topic)
+        .find(|partition| partition.partition_index == report.id.partition)
+        .is_some_and(|partition| partition.isr_nodes.iter().all(|id| id.0 == report.broker.0))
 }
