@@ -41,11 +41,6 @@ pub async fn inject(run: &Run) {
         }
     };
     tokio::join!(storm(true), storm(!one_in(4)), storm(one_in(3)));
-
-    if run.mix.has(Feature::UncleanElections) && run.mix.destroys_data() {
-        crate::damage::repair_unclean_topic(run).await;
-    }
-    outlast(run).await;
 }
 
 /// Injects a few faults that destroy nothing, while a new cluster starts.
@@ -71,7 +66,7 @@ fn duration_ms(fault: Fault) -> RangeInclusive<u64> {
 }
 
 /// Checks that the topic without cleanup is writable while one broker has a fault.
-async fn outlast(run: &Run) {
+pub async fn outlast(run: &Run) {
     let is_tolerated = |fault: &&Fault| match fault {
         Fault::UnwritableDirectory | Fault::FailingStore | Fault::MissingStoreUrl => true,
         Fault::HungDisk | Fault::FullDisk | Fault::CutLinks | Fault::Pause => {

@@ -97,6 +97,15 @@ async fn simulate(mix: Mix) {
     damage::run_rounds(&run).await;
 }
 
+/// Many short faults at once, and then a lasting one.
+async fn inject_faults(run: &Run) {
+    faults::inject(run).await;
+    if run.mix.has(Feature::UncleanElections) && run.mix.destroys_data() {
+        damage::repair_unclean_topic(run).await;
+    }
+    faults::outlast(run).await;
+}
+
 async fn suffer_faults(run: Rc<Run>) {
     if run.mix.has(Feature::Decommissions) {
         let changed = timeout(10 * PATIENCE, clients::voters::interrupt_changes(&run)).await;
@@ -111,7 +120,7 @@ async fn suffer_faults(run: Rc<Run>) {
     } else {
         None
     };
-    let ((), copy) = tokio::join!(faults::inject(&run), restore::copy_store(&run));
+    let ((), copy) = tokio::join!(inject_faults(&run), restore::copy_store(&run));
 
     tracing::info!("the faults have ended");
     run.is_ending.set(true);
