@@ -147,7 +147,7 @@ impl<'a> Administrator<'a> {
     }
 }
 
-/// By the cluster's metadata, so that a wrong report does not get a replica help that it must not need.
+/// Asks for the metadata instead of trusting the report, which could hide a fault in the automatic repair.
 async fn is_no_other_in_sync(topic: Topic, report: &FenceReport) -> bool {
     let request = MetadataRequest::default().with_topics(None);
     let Some(metadata) = Route::to(report.broker.0 as HostId).call(12, &request).await else { return false };
