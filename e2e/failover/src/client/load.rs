@@ -17,7 +17,7 @@ use tokio::sync::mpsc;
 
 use super::ledger::{Entry, Ledger};
 use super::record::Generator;
-use super::retry::{classify, connect, connect_to_next, name};
+use super::retry::{LeaderEpochs, classify, connect, connect_to_next, name};
 
 /// Maximum number of records in a batch.
 const BATCH_RECORDS: usize = 500;
@@ -176,13 +176,6 @@ impl Run {
         }
         batch.build()
     }
-
-    async fn connect(&self, attempt: usize) -> Result<Client, ClientError> {
-        let mut client = connect_to_next(&self.plan.bootstrap, attempt, self.plan.request_timeout).await?;
-        // Look up the leaders now, so that later errors can only come from sending.
-        client.topic(&self.plan.topic).await?;
-        Ok(client)
-    }
 }
 
 /// The producer of one partition.
@@ -193,10 +186,12 @@ struct Sender {
     attempts: usize,
     /// If it is idempotent: who it is, and the sequence of its next record.
     identity: Option<(Producer, i32)>,
+    epochs: LeaderEpochs,
 }
 
 async fn produce(run: Arc<Run>, partition: i32, mut queue: mpsc::UnboundedReceiver<Due>) {
-    let mut sender = Sender { partition, client: None, attempts: partition as usize, identity: None };
+    let (attempts, epochs) = (partition as usize, LeaderEpochs::default());
+    let mut sender = Sender { partition, client: None, attempts, identity: None, epochs };
     let mut due = Vec::new();
     while queue.recv_many(&mut due, BATCH_RECORDS).await > 0 {
         sender.deliver(&run, &due).await;
@@ -221,6 +216,7 @@ impl Sender {
                 }
                 Err(error) => error,
             };
+            self.epochs.current = None;
             let class = classify(&error);
             in_doubt += u32::from(class.in_doubt);
             let give_up = !class.retriable || Instant::now() >= deadline;
@@ -257,16 +253,31 @@ impl Sender {
             Some(client) => client,
             None => {
                 self.attempts += 1;
-                let connected = run.connect(self.attempts).await?;
+                let connected =
+                    connect_to_next(&run.plan.bootstrap, self.attempts, run.plan.request_timeout).await?;
                 run.lock().head.reconnects += 1;
                 self.client.insert(connected)
             }
         };
+        if self.epochs.current.is_none() {
+            let partitions = client.topic(&run.plan.topic).await?.partitions;
+            self.epochs.current = partitions.get(self.partition as usize).map(|own| own.leader_epoch);
+        }
         if run.plan.idempotent && self.identity.is_none() {
             self.identity = Some((client.init_producer_id().await?, 0));
         }
         let batch = batch.get_or_insert_with(|| run.batch(due, self.identity)).clone();
-        let base = client.produce(&run.plan.topic, self.partition, run.plan.acks, batch).await?;
+
+        let base = match client.produce(&run.plan.topic, self.partition, run.plan.acks, batch).await {
+            Err(error) if self.epochs.is_caused_by_replaced_leader(&error) => {
+                return Err(ClientError::NoLeader {
+                    topic: run.plan.topic.clone(),
+                    partition: self.partition,
+                });
+            }
+            result => result?,
+        };
+        self.epochs.acknowledged = self.epochs.acknowledged.max(self.epochs.current);
         base.ok_or_else(|| ClientError::Request {
             api: "Produce".to_owned(),
             what: "records without acknowledgement cannot be checked".to_owned(),

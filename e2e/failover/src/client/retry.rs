@@ -3,7 +3,7 @@
 use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
-use chronik_client::{Client, ClientError, error_name};
+use chronik_client::{Client, ClientError, ResponseError, error_name};
 use chronik_node_config::ClientConfig;
 
 /// How long a call is retried.
@@ -103,6 +103,25 @@ pub fn classify(error: &ClientError) -> ErrorClass {
     ErrorClass { retriable, in_doubt }
 }
 
+/// What a producer knows of its partition's leader epochs.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct LeaderEpochs {
+    /// That of the leader to which it sends. `None` until it has looked up the leader, also after an error.
+    pub current: Option<i32>,
+    /// The latest one in which a batch was acknowledged.
+    pub acknowledged: Option<i32>,
+}
+
+impl LeaderEpochs {
+    /// A leader that was replaced without noticing lacks the batches that its successor has acknowledged, and so refuses the next
+    /// one. From any other leader, that error means that acknowledged records are lost.
+    pub fn is_caused_by_replaced_leader(self, error: &ClientError) -> bool {
+        let out_of_order = ResponseError::OutOfOrderSequenceNumber.code();
+        let is_replaced = self.current.is_some() && self.current < self.acknowledged;
+        is_replaced && matches!(error, ClientError::Refused(refusal) if refusal.code == out_of_order)
+    }
+}
+
 /// A short name, under which errors of the same kind are counted.
 pub fn name(error: &ClientError) -> String {
     match error {
@@ -122,8 +141,28 @@ mod tests {
 
     use super::*;
 
+    fn refusal(code: i16) -> ClientError {
+        ClientError::Refused(Refusal { what: "produce".to_owned(), code, message: None })
+    }
+
     fn refused(code: i16) -> ErrorClass {
-        classify(&ClientError::Refused(Refusal { what: "produce".to_owned(), code, message: None }))
+        classify(&refusal(code))
+    }
+
+    #[test]
+    fn only_a_replaced_leader_may_miss_acknowledged_batches() {
+        let is_excused = |current, acknowledged, error: ResponseError| {
+            LeaderEpochs { current, acknowledged }.is_caused_by_replaced_leader(&refusal(error.code()))
+        };
+        let out_of_order = ResponseError::OutOfOrderSequenceNumber;
+
+        assert!(is_excused(Some(6), Some(7), out_of_order));
+        assert!(!is_excused(Some(6), Some(7), ResponseError::InvalidProducerEpoch));
+        for (current, acknowledged) in
+            [(Some(7), Some(7)), (Some(8), Some(7)), (Some(0), None), (None, Some(7))]
+        {
+            assert!(!is_excused(current, acknowledged, out_of_order), "{current:?}, {acknowledged:?}");
+        }
     }
 
     #[test]
