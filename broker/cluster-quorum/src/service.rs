@@ -2,12 +2,20 @@
 
 use std::sync::Arc;
 
-use chronik_base_protocol::ids::BrokerId;
+use chronik_base_protocol::ids::{BrokerId, LeaderEpoch, TopicIdPartition};
 use chronik_base_threads::BoxFuture;
 use chronik_cluster_peer::{Introduction, PeerRequest, PeerResponse, Reason, Service, ServiceError};
 use chronik_logic_controller::BrokerRequest;
 
 use super::MetadataStore;
+
+impl MetadataStore {
+    /// After a start, the image may be older than the epochs in which this broker has led.
+    fn known_leader_epoch(&self, id: TopicIdPartition) -> Option<LeaderEpoch> {
+        let image = self.has_caught_up().then(|| self.image())?;
+        Some(image.topic_by_id(id.topic_id)?.partition(id.partition)?.leader_epoch)
+    }
+}
 
 impl Service for MetadataStore {
     fn serve(
@@ -31,6 +39,7 @@ impl Service for MetadataStore {
                     self.snapshot_part(index, offset).await.map(PeerResponse::Snapshot)
                 }
                 PeerRequest::Voters => Ok(PeerResponse::Voters(self.settled_quorum().await)),
+                PeerRequest::LeaderEpoch(id) => Ok(PeerResponse::LeaderEpoch(self.known_leader_epoch(id))),
                 _ => Err(ServiceError::Misrouted),
             }
         })

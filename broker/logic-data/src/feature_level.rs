@@ -97,5 +97,6 @@ pub const STREAMS_GROUPS_LEVEL: u16 = 13;
 pub const DETAILS_LEVEL: u16 = 13;
 
 /// From this feature level on, a damaged replica asks the others and the transaction coordinators about the records that it
-/// has lost, and the metadata records that a loss was accepted (ADR 0021).
+/// has lost, and the metadata records that a loss was accepted (ADR 0021). A coordinator may ask its followers whether it
+/// still leads.
 pub const LOSSES_LEVEL: u16 = 14;

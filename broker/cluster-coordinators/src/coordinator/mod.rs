@@ -5,6 +5,7 @@
 //! machine and append their records in the order in which they were made. An answer is returned when the records are committed, in the same
 //! order. If that takes too long, the client is told to try again. The records stay in the log, and the machine keeps its state.
 
+mod followers;
 mod load;
 mod machine;
 mod memory;
@@ -164,6 +165,13 @@ impl<M: Machine> Coordinator<M> {
             }
             Ok(answered)
         }
+    }
+
+    /// Checks that this broker still leads a partition, for reads, which would not show that it has been deposed. To be called before
+    /// them: it is about the shard that is here now.
+    pub fn confirm_leadership(&self, partition: i32) -> impl Future<Output = Answered<()>> + Send + use<M> {
+        let shard = self.shards.load().get(&partition).cloned();
+        async move { shard.ok_or(ResponseError::NotCoordinator)?.confirm_leadership().await }
     }
 
     /// Passes a request to the shard of a partition.

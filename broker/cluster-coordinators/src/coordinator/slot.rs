@@ -35,7 +35,7 @@ use super::machine::{AnswerSender, Work};
 use super::memory::Charge;
 use super::release::{Release, release_in_order};
 use super::uncommitted::Uncommitted;
-use super::{Answered, Machine, Origin, Outcome, Parts, Record, Term, Transactional, load};
+use super::{Answered, Machine, Origin, Outcome, Parts, Record, Term, Transactional, followers, load};
 
 /// How long to wait before another attempt to load a partition.
 const RETRY_LOAD_AFTER: Duration = Duration::from_secs(5);
@@ -125,16 +125,22 @@ impl<M: Machine> Slot<M> {
         matches!(*self.state(), State::Closed)
     }
 
-    /// Checks with the active controller that this broker still leads the partition.
+    /// Checks that this broker still leads the partition: with the active controller, or else with the followers.
     ///
     /// # Errors
     /// One that makes clients retry.
     pub async fn confirm_leadership(&self) -> Result<(), ResponseError> {
-        let refresh = self.parts.setup.metadata.refresh();
-        match tokio::time::timeout(self.parts.commit_limit, refresh).await {
-            _ if self.is_closed() => Err(ResponseError::NotCoordinator),
-            Ok(Ok(())) => Ok(()),
-            Ok(Err(_)) | Err(_) => Err(ResponseError::CoordinatorNotAvailable),
+        let metadata = &self.parts.setup.metadata;
+        let refreshed = tokio::time::timeout(self.parts.commit_limit, metadata.refresh()).await;
+        let is_confirmed =
+            matches!(refreshed, Ok(Ok(()))) || followers::confirm_epoch(metadata, self.id, self.epoch).await;
+
+        if self.is_closed() {
+            Err(ResponseError::NotCoordinator)
+        } else if is_confirmed {
+            Ok(())
+        } else {
+            Err(ResponseError::CoordinatorNotAvailable)
         }
     }
 

@@ -66,6 +66,8 @@ pub enum PeerRequest {
     Transactions(TransactionBatch),
     /// For coordinators of transactional ids, after a loss was accepted. From feature level 14 on.
     Inquiry(Inquiry),
+    /// Asks for a partition's leader epoch in the broker's metadata. From feature level 14 on.
+    LeaderEpoch(TopicIdPartition),
     /// Asks for the sizes of the broker's replicas. From feature level 3 on.
     Sizes(Vec<TopicIdPartition>),
     /// A damaged replica asks for records. From feature level 3 on.
@@ -113,6 +115,8 @@ pub enum PeerResponse {
     Heartbeat(Result<HeartbeatAnswer, ControllerError>),
     Transactions(TransactionAnswers),
     Inquiry(InquiryAnswer),
+    /// `None` if the partition is unknown, or the broker has not caught up with the metadata since its start.
+    LeaderEpoch(Option<LeaderEpoch>),
     Replicated(ReplicateResponse),
     /// In bytes, in the order of the request.
     Sizes(Vec<u64>),
@@ -143,7 +147,9 @@ impl PeerRequest {
         use PeerRequest::*;
         match self {
             Ping => None,
-            Quorum { .. } | Controller(_) | Join(_) | Snapshot { .. } | Voters => Some(Part::Metadata),
+            Quorum { .. } | Controller(_) | Join(_) | Snapshot { .. } | Voters | LeaderEpoch(_) => {
+                Some(Part::Metadata)
+            }
             Heartbeat(_) => Some(Part::Controller),
             Replicate(_) | CatchUp(_) | Repair(_) | LogReports(_) => Some(Part::Replication),
             Transactions(_)
@@ -186,7 +192,9 @@ impl PeerRequest {
             PeerRequest::Unread(_) | PeerRequest::Report | PeerRequest::LogReports(_) => Purpose::Clients,
             PeerRequest::UploadLag { .. } | PeerRequest::Link(_) | PeerRequest::Share(_) => Purpose::Clients,
             PeerRequest::Balance(_) | PeerRequest::FilteredReport(_) => Purpose::Clients,
-            PeerRequest::Group { .. } | PeerRequest::Inquiry(_) => Purpose::Clients,
+            PeerRequest::Group { .. } | PeerRequest::Inquiry(_) | PeerRequest::LeaderEpoch(_) => {
+                Purpose::Clients
+            }
             PeerRequest::Ping | PeerRequest::Voters | PeerRequest::Controller(_) | PeerRequest::Join(_) => {
                 Purpose::Control
             }

@@ -11,6 +11,7 @@ mod raft_messages;
 mod requests;
 
 use std::path::PathBuf;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex as StdMutex, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -144,6 +145,7 @@ pub struct MetadataStore {
     /// The newest leader that has sent entries. While openraft waits for a disk that hangs, it does not learn of it.
     last_sender: StdMutex<Option<Vote>>,
     in_doubt: OnceLock<InDoubt>,
+    has_caught_up: AtomicBool,
     usage: ArcSwap<Usage>,
 }
 

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex as StdMutex, OnceLock};
 use std::time::Duration;
 
@@ -254,6 +255,7 @@ impl MetadataStore {
             resignation,
             last_sender: StdMutex::default(),
             in_doubt: OnceLock::new(),
+            has_caught_up: AtomicBool::new(false),
             usage: Arc::new(Usage::of([])).into(),
         });
 
@@ -279,8 +281,14 @@ impl MetadataStore {
         if self.wal.is_short_of_files() {
             self.release_files().await?;
         }
+        self.has_caught_up.store(true, Ordering::Release);
         self.spawn(members::run(Arc::downgrade(self)));
         Ok(())
+    }
+
+    /// Whether the image has all that was committed before this broker's start.
+    pub(crate) fn has_caught_up(&self) -> bool {
+        self.has_caught_up.load(Ordering::Acquire)
     }
 
     fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {

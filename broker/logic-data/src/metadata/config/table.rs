@@ -1458,7 +1458,8 @@ pub const BROKER_SETTINGS: [BrokerSetting; 143] = [
         update: Update::ReadOnly,
         check: POSITIVE_INT,
         doc: "How long a group or transaction coordinator waits until a write to its internal topic is replicated, in \
-              milliseconds. After this time, the request fails and the client retries it.",
+              milliseconds. After this time, the request fails and the client retries it. \
+              A coordinator waits as long for the controller to confirm that it still leads.",
     },
     BrokerSetting {
         name: "offsets.retention.check.interval.ms",

@@ -1,8 +1,11 @@
 //! OffsetFetch (9): returns committed offsets, from version 8 on of several groups (KIP-709).
 
+use std::collections::BTreeMap;
+
 use chronik_cluster_coordinators::coordinator::{self, Answered};
 use chronik_logic_coordinators::group::{Answer, Call};
 use chronik_logic_data::metadata::MetadataImage;
+use futures::future::join_all;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::offset_fetch_request::{OffsetFetchRequestGroup, OffsetFetchRequestTopics};
 use kafka_protocol::messages::offset_fetch_response::{
@@ -33,24 +36,41 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
     let groups = limit_repeats_by(groups, |group| group.topics.is_none().then(|| group.group_id.clone()));
     let image = request.broker.metadata.image();
 
+    // A consumer names its partitions, and would read records again if it got the offsets of a deposed coordinator. Lists of all
+    // offsets are not confirmed: they are for tools, which have to work during outages.
+    let mut confirmations = BTreeMap::new();
+
     // All calls are made before the first answer is waited for.
     let mut calls = Vec::with_capacity(groups.len());
     for mut group in groups {
         let requested = group.clone();
         if let Err(e) = access.check(Operation::Describe, Resource::Group(&group.group_id)) {
-            calls.push(GroupCall { requested, unknown: Vec::new(), pending: coordinator::refused(e) });
+            let pending = coordinator::refused(e);
+            calls.push(GroupCall { requested, unknown: Vec::new(), shard_to_confirm: None, pending });
             continue;
         }
         let unknown = take_unknown(&access, &image, &mut group, version >= TOPIC_IDS);
-        let pending =
-            request.broker.groups.call(&requested.group_id, Call::OffsetFetch(group, stable, version));
-        calls.push(GroupCall { requested, unknown, pending });
+
+        let shards = &request.broker.groups;
+        let shard_to_confirm = group.topics.as_ref().and_then(|_| shards.partition_of(&group.group_id));
+        if let Some(shard) = shard_to_confirm {
+            confirmations.entry(shard).or_insert_with(|| shards.confirm_leadership(shard));
+        }
+        let pending = shards.call(&requested.group_id, Call::OffsetFetch(group, stable, version));
+        calls.push(GroupCall { requested, unknown, shard_to_confirm, pending });
     }
 
     let broker = request.broker.clone();
     request.later(async move {
+        let (shards, confirming): (Vec<i32>, Vec<_>) = confirmations.into_iter().unzip();
+        let confirmed: BTreeMap<i32, Answered<()>> =
+            shards.into_iter().zip(join_all(confirming).await).collect();
+
         let mut answers = Vec::with_capacity(calls.len());
-        for call in calls {
+        for mut call in calls {
+            if let Some(Err(e)) = call.shard_to_confirm.and_then(|shard| confirmed.get(&shard)) {
+                call.pending = coordinator::refused(*e);
+            }
             answers.push(call.finish(&broker, &access, version).await);
         }
 
@@ -70,6 +90,8 @@ struct GroupCall {
     requested: OffsetFetchRequestGroup,
     /// The results for the topics that the coordinator is not asked about.
     unknown: Vec<OffsetFetchResponseTopics>,
+    /// The partition of the offsets topic that this broker must still lead.
+    shard_to_confirm: Option<i32>,
     pending: oneshot::Receiver<Answered<Answer>>,
 }
 
@@ -81,7 +103,7 @@ impl GroupCall {
         access: &Access,
         version: i16,
     ) -> (OffsetFetchRequestGroup, OffsetFetchResponseGroup) {
-        let GroupCall { requested, unknown, pending } = self;
+        let GroupCall { requested, unknown, pending, .. } = self;
         let answered = coordinator::answer(pending, |answer| match answer {
             Answer::OffsetFetch(group) => Some(group),
             _ => None,

@@ -2,6 +2,7 @@
 //! a coordinator.
 
 mod consumer;
+mod deposed;
 mod large;
 mod streams;
 
