@@ -13,7 +13,7 @@ impl MetadataStore {
     /// After a start, the image may be older than the epochs in which this broker has led.
     fn known_leader_epoch(&self, id: TopicIdPartition) -> Option<LeaderEpoch> {
         let image = self.has_caught_up().then(|| self.image())?;
-        Some(image.topic_by_id(id.topic_id)?.partition(id.partition)?.leader_epoch)
+        Some(image.partition(id)?.leader_epoch)
     }
 }
 

@@ -59,7 +59,7 @@ pub async fn run(replication: Arc<Replication>) {
 
 /// Those of the partitions that wait for a comparison, according to the metadata.
 fn awaiting_comparison<'a>(image: &'a MetadataImage, ids: &BTreeSet<TopicIdPartition>) -> Vec<Waiting<'a>> {
-    let find = |id: &TopicIdPartition| Some((*id, image.topic_by_id(id.topic_id)?.partition(id.partition)?));
+    let find = |id: &TopicIdPartition| Some((*id, image.partition(*id)?));
     ids.iter().filter_map(find).filter(|(_, partition)| partition.awaits_comparison()).collect()
 }
 

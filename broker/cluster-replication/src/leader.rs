@@ -353,7 +353,7 @@ impl Replication {
             image.broker(id).is_some_and(|broker| broker.is_active() && broker.broker_epoch == epoch)
         };
         let is_in_isr = |follower: BrokerId, id: TopicIdPartition| {
-            let partition = image.topic_by_id(id.topic_id).and_then(|topic| topic.partition(id.partition));
+            let partition = image.partition(id);
             partition.is_some_and(|partition| partition.isr.contains(&follower))
         };
         // A follower sends its next request when the last one is answered, which takes `poll` at most.

@@ -70,7 +70,7 @@ pub async fn recopy(
     // In this order: the log becomes whole only after the replica has left the ISR.
     let is_whole = log.is_whole();
     let image = broker.metadata.image();
-    let partition = image.topic_by_id(id.topic_id).and_then(|topic| topic.partition(id.partition));
+    let partition = image.partition(id);
     let in_sync = is_whole && partition.is_some_and(|partition| partition.isr.contains(&me));
     Ok(Json(RecopyResponse { in_sync, log_end_offset: log.offsets().log_end }))
 }

@@ -55,7 +55,7 @@ fn completion(survey: &Survey, id: TopicIdPartition, offset: Offset) -> Option<(
         return None;
     }
 
-    let partition = survey.image.topic_by_id(id.topic_id)?.partition(id.partition)?;
+    let partition = survey.image.partition(id)?;
     let offset = survey.image.tier().states.get(&id)?.pending_start?.min(offset);
     let op = TierOp::Start { offset, position: None };
     Some((partition.leader, TierChange { partition: id, leader_epoch: partition.leader_epoch, op }))

@@ -170,7 +170,7 @@ impl PartitionLeader {
                 .broker(*id)
                 .is_some_and(|broker| !broker.fenced && broker.impairment == Some(Impairment::Full))
         };
-        let partition = image.topic_by_id(id.topic_id).and_then(|topic| topic.partition(id.partition));
+        let partition = image.partition(id);
         self.partition.is_disk_short() || partition.is_some_and(|p| p.replicas.iter().any(is_full))
     }
 

@@ -13,7 +13,7 @@ const ANSWER_LIMIT: Duration = Duration::from_secs(2);
 /// Whether all followers that a clean election may have chosen answer, and none knows a later epoch.
 pub async fn confirm_epoch(metadata: &MetadataStore, id: TopicIdPartition, epoch: LeaderEpoch) -> bool {
     let image = metadata.image();
-    let partition = image.topic_by_id(id.topic_id).and_then(|topic| topic.partition(id.partition));
+    let partition = image.partition(id);
     let Some(partition) = partition.filter(|partition| partition.leader_epoch == epoch) else { return false };
 
     let peers = metadata.peers().filter(|_| image.feature_level() >= LOSSES_LEVEL);

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use chronik_base_protocol::ids::{
-    BrokerEpoch, BrokerId, DiskUuid, LeaderEpoch, PartitionEpoch, ProducerId, TopicId, Uuid,
+    BrokerEpoch, BrokerId, DiskUuid, LeaderEpoch, PartitionEpoch, ProducerId, TopicId, TopicIdPartition, Uuid,
 };
 use rpds::RedBlackTreeMapSync;
 
@@ -374,6 +374,10 @@ impl MetadataImage {
 
     pub fn topic_by_id(&self, id: TopicId) -> Option<&Arc<TopicImage>> {
         self.topic_names.get(&id).and_then(|name| self.topics.get(name))
+    }
+
+    pub fn partition(&self, id: TopicIdPartition) -> Option<&PartitionImage> {
+        self.topic_by_id(id.topic_id)?.partition(id.partition)
     }
 
     /// All topics in the order of their names.

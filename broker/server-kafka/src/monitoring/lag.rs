@@ -178,9 +178,7 @@ pub async fn offsets(
     let image = broker.metadata.image();
     let mut by_leader = RequestsByLeader::new();
     for id in partitions {
-        if let Some(partition) =
-            image.topic_by_id(id.topic_id).and_then(|topic| topic.partition(id.partition))
-        {
+        if let Some(partition) = image.partition(id) {
             // No record has to be read for this position.
             let request = UnreadRequest { position: (id, Offset::MAX), last: None };
             by_leader.entry(partition.leader).or_default().push(request);

@@ -246,8 +246,7 @@ fn forget_unknown(image: &MetadataImage, partitions: &mut BTreeSet<TopicIdPartit
     let mut unknown = 0;
     if partitions.len() > UNKNOWN_MAX {
         partitions.retain(|id| {
-            let is_known =
-                image.topic_by_id(id.topic_id).is_some_and(|topic| topic.partition(id.partition).is_some());
+            let is_known = image.partition(*id).is_some();
             unknown += usize::from(!is_known);
             is_known || unknown <= UNKNOWN_MAX
         });
