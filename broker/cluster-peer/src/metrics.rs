@@ -52,4 +52,9 @@ impl Sent {
         self.messages.inc();
         self.bytes.inc_by(bytes as u64);
     }
+
+    /// The messages of all connections with the same purpose.
+    pub fn messages(&self) -> u64 {
+        self.messages.get()
+    }
 }

@@ -10,7 +10,8 @@ use chronik_cluster_peer::slow_link::SlowLink;
 use chronik_cluster_peer::{Introduction, PEER_LISTENER, Peers};
 use chronik_logic_controller::{BrokerAnswer, BrokerRequest, Join, Registration};
 use chronik_logic_data::feature_level::FEATURE_LEVEL;
-use chronik_logic_data::metadata::{Listener, LocalConfig, SecurityProtocol};
+use chronik_logic_data::metadata::{Listener, LocalConfig, MetadataRecord, SecurityProtocol};
+use openraft::async_runtime::WatchReceiver;
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
@@ -37,6 +38,7 @@ pub struct Node {
     /// If set, the others reach it over a `link` of this rate.
     pub(crate) link_bytes_per_second: Option<usize>,
     pub(crate) link: Option<SlowLink>,
+    pub metrics: PeerMetrics,
 }
 
 pub(crate) struct Running {
@@ -70,6 +72,7 @@ impl Node {
             running: None,
             link_bytes_per_second: None,
             link: None,
+            metrics: PeerMetrics::default(),
         }
     }
 
@@ -99,7 +102,7 @@ impl Node {
             cluster_id: (!is_new).then(|| self.cluster_id.clone()),
             ..Introduction::new(broker_id, disk_uuid, address.to_string())
         };
-        let peers = Peers::new(me, Handle::current(), PeerMetrics::default(), None);
+        let peers = Peers::new(me, Handle::current(), self.metrics.clone(), None);
         let serving = tokio::spawn(peers.clone().serve(listener, 1_000));
         if let Some(seed) = seed.filter(|_| is_new) {
             let join = Join {
@@ -186,4 +189,25 @@ pub async fn cluster_with<const N: usize>(session_ms: i64) -> [Node; N] {
         other.start(Some(&*first)).await;
     }
     nodes
+}
+
+/// Three brokers of which only the first votes, so that the others can reach each other and still have no controller.
+pub async fn three_with_one_voter() -> [Node; 3] {
+    let nodes = cluster().await;
+    // Otherwise the controller's own choice could come later.
+    until_voters_are(3, &nodes).await;
+
+    let voters = MetadataRecord::Voters { brokers: Some([BrokerId(1)].into()) };
+    nodes[0].store().change(|_| Ok((vec![voters.clone()], ()))).await.unwrap();
+    until_voters_are(1, &nodes).await;
+    nodes
+}
+
+pub(crate) async fn until_voters_are(count: usize, nodes: &[Node]) {
+    // The change of the voters has a first and a second half.
+    let agrees = |node: &Node| {
+        let membership = node.store().raft.metrics().borrow_watched().membership_config.clone();
+        matches!(&membership.membership().get_joint_config()[..], [voters] if voters.len() == count)
+    };
+    until("the voters have changed", || nodes.iter().all(agrees)).await;
 }

@@ -4,16 +4,19 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use chronik_base_protocol::ids::{BrokerId, DiskUuid, TopicId, Uuid};
-use chronik_cluster_peer::Introduction;
+use chronik_base_protocol::ids::{BrokerId, DiskUuid, LeaderEpoch, TopicId, TopicIdPartition, Uuid};
+use chronik_cluster_peer::{Introduction, PeerRequest, PeerResponse};
 use chronik_logic_controller::{BrokerAnswer, BrokerRequest, ControllerError, DiskDelay, Join, VoterChange};
 use chronik_logic_data::feature_level::FEATURE_LEVEL;
+use chronik_logic_data::internal_topics::OFFSETS_TOPIC;
 use chronik_logic_data::metadata::{ConfigResource, MetadataImage, MetadataRecord};
 use kafka_protocol::error::ResponseError;
 use openraft::async_runtime::WatchReceiver;
 use openraft::{ChangeMembers, Instant as _};
 
-use crate::testing::{Node, SESSION_MS, cluster, cluster_with, until};
+use crate::testing::{
+    Node, SESSION_MS, cluster, cluster_with, three_with_one_voter, until, until_voters_are,
+};
 use crate::*;
 
 impl Node {
@@ -29,12 +32,7 @@ async fn three() -> [Node; 3] {
 
 async fn three_with(session_ms: i64) -> [Node; 3] {
     let nodes = cluster_with(session_ms).await;
-    // The change of the voters has a first and a second half.
-    let votes = |node: &Node| {
-        let membership = node.store().raft.metrics().borrow_watched().membership_config.clone();
-        matches!(&membership.membership().get_joint_config()[..], [voters] if voters.len() == 3)
-    };
-    until("all three vote", || nodes.iter().all(votes)).await;
+    until_voters_are(3, &nodes).await;
     nodes
 }
 
@@ -443,4 +441,37 @@ async fn a_voter_that_is_a_moment_behind_counts_as_caught_up() {
         define(&nodes[asked], profile).await;
     }
     assert!(!nodes[asked].store().quorum().await.caught_up.contains(&BrokerId(nodes[slow].id)));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_broker_tells_no_leader_epoch_until_it_has_caught_up() {
+    let [controller, asking, mut restarted] = three_with_one_voter().await;
+    let create = BrokerRequest::CreateInternalTopic { name: OFFSETS_TOPIC.to_owned() };
+    restarted.store().request(create).await.unwrap();
+    // Its log must have the topic as committed, or it would not know an epoch anyway.
+    for n in 0..2 * restarted.snapshot_every {
+        define(&restarted, &format!("p{n}")).await;
+    }
+    restarted.store().maybe_snapshot().await;
+    let id = TopicIdPartition { topic_id: restarted.image().topic(OFFSETS_TOPIC).unwrap().id, partition: 0 };
+
+    let known_epoch = async || {
+        let began = Instant::now();
+        loop {
+            match asking.peers().call(BrokerId(3), PeerRequest::LeaderEpoch(id)).await {
+                Ok(PeerResponse::LeaderEpoch(epoch)) => return epoch,
+                other => assert!(began.elapsed() < Duration::from_secs(60), "{other:?}"),
+            }
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+
+    restarted.stop().await;
+    restarted.seeds = vec![asking.peers().me().address.clone()];
+    controller.peers().isolated.store(true, Ordering::SeqCst);
+    tokio::join!(restarted.start(None), async {
+        assert_eq!(known_epoch().await, None);
+        controller.peers().isolated.store(false, Ordering::SeqCst);
+    });
+    assert_eq!(known_epoch().await, Some(LeaderEpoch(0)));
 }
