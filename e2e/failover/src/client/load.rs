@@ -17,7 +17,7 @@ use tokio::sync::mpsc;
 
 use super::ledger::{Entry, Ledger};
 use super::record::Generator;
-use super::retry::{LeaderEpochs, classify, connect, connect_to_next, name};
+use super::retry::{ErrorClass, LeaderEpochs, classify, connect, connect_to_next, name};
 
 /// Maximum number of records in a batch.
 const BATCH_RECORDS: usize = 500;
@@ -216,13 +216,21 @@ impl Sender {
                 }
                 Err(error) => error,
             };
+            let is_leader_replaced = self.epochs.is_caused_by_replaced_leader(&error);
+            let (name, class) = if is_leader_replaced {
+                (
+                    format!("{} from a replaced leader", name(&error)),
+                    ErrorClass { retriable: true, in_doubt: false },
+                )
+            } else {
+                (name(&error), classify(&error))
+            };
             self.epochs.current = None;
-            let class = classify(&error);
             in_doubt += u32::from(class.in_doubt);
             let give_up = !class.retriable || Instant::now() >= deadline;
             {
                 let mut ledger = run.lock();
-                let count = ledger.head.errors.entry(name(&error)).or_default();
+                let count = ledger.head.errors.entry(name).or_default();
                 count.retriable = class.retriable;
                 count.count += 1;
                 if !give_up {
@@ -235,7 +243,7 @@ impl Sender {
                 let delivery = if in_doubt > 0 { Delivery::Unknown } else { Delivery::Failed };
                 return run.settle(due, in_doubt, |_| delivery);
             }
-            if !matches!(error, ClientError::Refused(_)) {
+            if is_leader_replaced || !matches!(error, ClientError::Refused(_)) {
                 self.client = None;
             }
             tokio::time::sleep(pause).await;
@@ -268,15 +276,7 @@ impl Sender {
         }
         let batch = batch.get_or_insert_with(|| run.batch(due, self.identity)).clone();
 
-        let base = match client.produce(&run.plan.topic, self.partition, run.plan.acks, batch).await {
-            Err(error) if self.epochs.is_caused_by_replaced_leader(&error) => {
-                return Err(ClientError::NoLeader {
-                    topic: run.plan.topic.clone(),
-                    partition: self.partition,
-                });
-            }
-            result => result?,
-        };
+        let base = client.produce(&run.plan.topic, self.partition, run.plan.acks, batch).await?;
         self.epochs.acknowledged = self.epochs.acknowledged.max(self.epochs.current);
         base.ok_or_else(|| ClientError::Request {
             api: "Produce".to_owned(),
