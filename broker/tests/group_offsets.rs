@@ -1,8 +1,11 @@
 //! `chronik groups`: saving, restoring, copying and deleting offsets.
 
+use std::io::{BufRead, BufReader};
 use std::os::unix::process::CommandExt;
+use std::process::Stdio;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
+use serde_json::Value;
 
 use crate::common::cluster::Cluster;
 
@@ -76,5 +79,41 @@ async fn the_stand_in_for_kafkas_tool_does_the_same() -> Result<()> {
     std::fs::write(&file, saved)?;
     run(&format!("--group g --reset-offsets --from-file {} --execute", file.display()))?;
     assert_eq!(run(&format!("--group g {export}"))?, "a,0,1\nb,0,2\n");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: run by `cargo xtask test long`"]
+async fn offsets_that_may_be_outdated_are_shown_but_not_exported() -> Result<()> {
+    let settings = "offsets.topic.num.partitions: 1\nshare.coordinator.state.topic.num.partitions: 1\n";
+    let mut cluster = Cluster::new(2, settings)?;
+    cluster.expect("topics create a --partitions 1", "").await?;
+    cluster.shell.output("produce a", b"1\n2\n3\n")?;
+    cluster.expect("groups reset-offsets g --topic a --to-offset 1", "").await?;
+    cluster.expect("groups reset-offsets shared --share --from-group g", "").await?;
+    for topic in ["a", "__consumer_offsets", "__share_group_state"] {
+        cluster.move_to(topic, 0, &[2, 1]).await?;
+    }
+    cluster.expect("groups export-offsets shared", "a,0,1").await?;
+
+    // Broker 1 is the controller and the follower, so broker 2 cannot know whether it still leads.
+    cluster.kill(1);
+    let mut exports = Vec::new();
+    for group in ["g", "shared"] {
+        let described = cluster.expect(&format!("groups describe {group} --json"), "").await?;
+        assert_eq!(serde_json::from_str::<Value>(&described)?["partitions"][0]["offset"], 1);
+
+        let mut command = cluster.shell.command(&format!("groups export-offsets {group}"));
+        let mut export = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
+        let mut note = String::new();
+        BufReader::new(export.stderr.as_mut().context("no standard error")?).read_line(&mut note)?;
+        assert!(note.starts_with("Still trying"), "{group}: {note:?}");
+        exports.push(export);
+    }
+
+    cluster.start(1)?;
+    for export in exports {
+        assert_eq!(export.wait_with_output()?.stdout, b"a,0,1\n");
+    }
     Ok(())
 }

@@ -120,6 +120,7 @@ pub struct Client {
     /// Whether a connection has failed since `brokers` was read. That broker may have another address now.
     needs_metadata: bool,
     pub(super) policy: Policy,
+    pub(super) allows_outdated_offsets: bool,
 }
 
 impl Client {
@@ -152,6 +153,7 @@ impl Client {
             leaders: HashMap::new(),
             needs_metadata: false,
             policy: Policy::default(),
+            allows_outdated_offsets: false,
         };
         client.any_connection().await?;
         Ok(client)
@@ -170,6 +172,7 @@ impl Client {
             leaders: HashMap::new(),
             needs_metadata: self.needs_metadata,
             policy: self.policy,
+            allows_outdated_offsets: self.allows_outdated_offsets,
         }
     }
 

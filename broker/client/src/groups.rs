@@ -1,7 +1,10 @@
 //! Administration of consumer groups. This client never joins one itself.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use chronik_logic_data::last_rebalance::{LAST_REBALANCE_TAG, LastRebalance};
+use chronik_logic_data::outdated_offsets::OUTDATED_OFFSETS_TAG;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::consumer_group_describe_response::Assignment;
 use kafka_protocol::messages::offset_commit_request::{
@@ -235,13 +238,26 @@ impl Client {
         }))
     }
 
+    /// From now on, [`Client::committed`] and [`Client::share_offsets`] also get an answer from a coordinator that cannot confirm
+    /// that it still leads. This is for showing offsets during an outage: they may be outdated.
+    pub fn allow_outdated_offsets(&mut self) {
+        self.allows_outdated_offsets = true;
+    }
+
+    /// The tagged fields of a request for offsets.
+    pub(super) fn offset_tags(&self) -> BTreeMap<i32, Bytes> {
+        self.allows_outdated_offsets.then_some((OUTDATED_OFFSETS_TAG, Bytes::new())).into_iter().collect()
+    }
+
     /// The offsets that a group has committed, ordered by topic and partition.
     ///
     /// # Errors
     /// [`ClientError`], with Kafka's error name if the server rejects the request.
     pub async fn committed(&mut self, id: &str) -> Result<Vec<CommittedOffset>, ClientError> {
         let group = OffsetFetchRequestGroup::default().with_group_id(group_id(id)).with_topics(None);
-        let request = OffsetFetchRequest::default().with_groups(vec![group]);
+        let request = OffsetFetchRequest::default()
+            .with_groups(vec![group])
+            .with_unknown_tagged_fields(self.offset_tags());
         let code = |r: &OffsetFetchResponse| r.groups.first().map_or(0, |group| group.error_code);
         let response = self.call(Target::Group(id), &request, code).await?;
         let what = || format!("fetch the offsets of group {id}");

@@ -89,7 +89,9 @@ impl Client {
     pub async fn share_partitions(&mut self, id: &str) -> Result<Vec<ShareOffset>, ClientError> {
         let group =
             DescribeShareGroupOffsetsRequestGroup::default().with_group_id(group_id(id)).with_topics(None);
-        let request = DescribeShareGroupOffsetsRequest::default().with_groups(vec![group]);
+        let request = DescribeShareGroupOffsetsRequest::default()
+            .with_groups(vec![group])
+            .with_unknown_tagged_fields(self.offset_tags());
 
         let coordinator = self.connection(Target::Group(id)).await?;
         let newest =

@@ -25,6 +25,7 @@ pub mod layout;
 pub mod link;
 pub mod log;
 pub mod metadata;
+pub mod outdated_offsets;
 pub mod pattern;
 pub mod planted;
 pub mod properties;

@@ -152,8 +152,9 @@ async fn describe(client: &mut Client, id: &str, json: bool, out: &mut impl Writ
     tasks::show(&group, &threads, out)
 }
 
-/// How far a group has read, by topic and partition.
+/// How far a group has read, by topic and partition. Only for display, since the offsets may be outdated during a failover.
 pub(super) async fn progress(client: &mut Client, group: &Group) -> Result<BTreeMap<(String, i32), Row>> {
+    client.allow_outdated_offsets();
     let mut rows: BTreeMap<(String, i32), Row> = BTreeMap::new();
     for (at, share_lag) in stored_offsets(client, group).await? {
         rows.insert((at.topic, at.partition), Row { offset: Some(at.offset), share_lag, ..Row::default() });

@@ -11,16 +11,14 @@ use kafka_protocol::messages::consumer_group_heartbeat_request::TopicPartitions;
 use kafka_protocol::messages::offset_commit_request::{
     OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
-use kafka_protocol::messages::offset_fetch_request::{OffsetFetchRequestGroup, OffsetFetchRequestTopics};
 use kafka_protocol::messages::{
-    ConsumerGroupHeartbeatRequest, FindCoordinatorRequest, GroupId, OffsetCommitRequest, OffsetFetchRequest,
-    TopicName,
+    ConsumerGroupHeartbeatRequest, FindCoordinatorRequest, GroupId, OffsetCommitRequest, TopicName,
 };
 use kafka_protocol::protocol::StrBytes;
 
 use super::check::{GroupOffset, Progress, Reading};
 use super::reader::{ANSWER, Clients, Reader, TOPIC};
-use crate::client::retry::classify;
+use crate::client::retry::{classify, connect_to_next};
 
 const PAUSE: Duration = Duration::from_millis(50);
 const JOIN: i32 = 0;
@@ -233,10 +231,15 @@ impl Member {
         }
         let sent_us = self.clients.now_us();
         self.attempts += 1;
+        let committed = async {
+            let mut client = connect_to_next(&self.clients.servers, self.attempts, ANSWER).await?;
+            client.committed(&group_name(self.group)).await
+        };
         // Without an answer, it asks again in the next round.
-        let Ok(committed) = self.fetch_offsets(&new).await else { return };
+        let Ok(committed) = committed.await else { return };
         let answered_us = self.clients.now_us();
-        for (partition, offset) in committed {
+        for partition in new {
+            let offset = committed.iter().find(|at| at.partition == partition).map_or(0, |at| at.offset);
             let progress = Progress::Fetched;
             self.offsets.push(GroupOffset {
                 group: self.group,
@@ -248,27 +251,6 @@ impl Member {
             });
             self.readers.insert(partition, (Reader::new(&self.clients, partition, offset), offset));
         }
-    }
-
-    /// Asks like a consumer whose connection has broken, so the coordinator that it finds may be a deposed one. A partition without
-    /// an offset gets 0.
-    async fn fetch_offsets(&self, partitions: &[i32]) -> Result<Vec<(i32, i64)>, ClientError> {
-        let topic = OffsetFetchRequestTopics::default()
-            .with_name(TopicName(text(TOPIC)))
-            .with_partition_indexes(partitions.to_vec());
-        let group = OffsetFetchRequestGroup::default()
-            .with_group_id(GroupId(text(&group_name(self.group))))
-            .with_topics(Some(vec![topic]));
-        let request = OffsetFetchRequest::default().with_groups(vec![group]);
-        let response = self.find_coordinator().await?.call(&request).await?;
-
-        let results =
-            response.groups.iter().flat_map(|group| &group.topics).flat_map(|topic| &topic.partitions);
-        let of_groups = response.groups.iter().map(|group| group.error_code);
-        if let Some(code) = of_groups.chain(results.clone().map(|at| at.error_code)).find(|code| *code != 0) {
-            return Err(refused(code));
-        }
-        Ok(results.map(|at| (at.partition_index, at.committed_offset.max(0))).collect())
     }
 
     async fn commit(&mut self) -> Result<()> {

@@ -5,7 +5,7 @@
 //! machine and append their records in the order in which they were made. An answer is returned when the records are committed, in the same
 //! order. If that takes too long, the client is told to try again. The records stay in the log, and the machine keeps its state.
 
-mod followers;
+mod leadership;
 mod load;
 mod machine;
 mod memory;
@@ -20,7 +20,7 @@ use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use chronik_base_protocol::ids::{BrokerId, LeaderEpoch, ProducerEpoch, ProducerId};
+use chronik_base_protocol::ids::{BrokerId, LeaderEpoch, ProducerEpoch, ProducerId, TopicIdPartition};
 use chronik_base_protocol::record_batch::Verified;
 use chronik_base_threads::lock;
 use chronik_cluster_monitoring::metrics::LoadMetrics;
@@ -172,6 +172,21 @@ impl<M: Machine> Coordinator<M> {
     pub fn confirm_leadership(&self, partition: i32) -> impl Future<Output = Answered<()>> + Send + use<M> {
         let shard = self.shards.load().get(&partition).cloned();
         async move { shard.ok_or(ResponseError::NotCoordinator)?.confirm_leadership().await }
+    }
+
+    /// Checks that this broker knows the current leader of a partition, before it sends a read there.
+    ///
+    /// # Errors
+    /// One that makes clients retry.
+    pub async fn confirm_route(&self, partition: i32) -> Answered<()> {
+        let unavailable = ResponseError::CoordinatorNotAvailable;
+        let topic = self.metadata().image().topic(M::TOPIC).cloned().ok_or(unavailable)?;
+        let epoch = topic.partition(partition).ok_or(unavailable)?.leader_epoch;
+
+        let id = TopicIdPartition { topic_id: topic.id, partition };
+        let is_confirmed =
+            leadership::confirm_epoch(self.metadata(), id, epoch, self.parts.commit_limit).await;
+        is_confirmed.ok_or(unavailable)
     }
 
     /// Passes a request to the shard of a partition.

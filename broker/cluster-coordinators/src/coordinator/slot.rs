@@ -35,7 +35,7 @@ use super::machine::{AnswerSender, Work};
 use super::memory::Charge;
 use super::release::{Release, release_in_order};
 use super::uncommitted::Uncommitted;
-use super::{Answered, Machine, Origin, Outcome, Parts, Record, Term, Transactional, followers, load};
+use super::{Answered, Machine, Origin, Outcome, Parts, Record, Term, Transactional, leadership, load};
 
 /// How long to wait before another attempt to load a partition.
 const RETRY_LOAD_AFTER: Duration = Duration::from_secs(5);
@@ -130,10 +130,9 @@ impl<M: Machine> Slot<M> {
     /// # Errors
     /// One that makes clients retry.
     pub async fn confirm_leadership(&self) -> Result<(), ResponseError> {
-        let metadata = &self.parts.setup.metadata;
-        let refreshed = tokio::time::timeout(self.parts.commit_limit, metadata.refresh()).await;
+        let Parts { setup, commit_limit, .. } = &self.parts;
         let is_confirmed =
-            matches!(refreshed, Ok(Ok(()))) || followers::confirm_epoch(metadata, self.id, self.epoch).await;
+            leadership::confirm_epoch(&setup.metadata, self.id, self.epoch, *commit_limit).await;
 
         if self.is_closed() {
             Err(ResponseError::NotCoordinator)

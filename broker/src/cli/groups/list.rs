@@ -16,6 +16,7 @@ enum Progress {
 }
 
 pub async fn run(client: &mut Client, json: bool, out: &mut impl Write) -> Result<()> {
+    client.allow_outdated_offsets();
     let mut optional = Optional::within(SHORT_RETRY_LIMIT);
     let mut groups = Vec::new();
     for group in client.groups().await? {

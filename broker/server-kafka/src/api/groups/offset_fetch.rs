@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use chronik_cluster_coordinators::coordinator::{self, Answered};
 use chronik_logic_coordinators::group::{Answer, Call};
 use chronik_logic_data::metadata::MetadataImage;
+use chronik_logic_data::outdated_offsets::OUTDATED_OFFSETS_TAG;
 use futures::future::join_all;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::offset_fetch_request::{OffsetFetchRequestGroup, OffsetFetchRequestTopics};
@@ -32,12 +33,12 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
     let (WithTopicIds(body), access) = request.open::<WithTopicIds<OffsetFetchRequest>>()?;
     let version = request.head.version;
     let stable = body.require_stable;
+    let may_be_outdated = body.unknown_tagged_fields.contains_key(&OUTDATED_OFFSETS_TAG);
     let groups = if version < BATCHED_FROM { vec![only_group(body)] } else { body.groups };
     let groups = limit_repeats_by(groups, |group| group.topics.is_none().then(|| group.group_id.clone()));
     let image = request.broker.metadata.image();
 
-    // A consumer names its partitions, and would read records again if it got the offsets of a deposed coordinator. Lists of all
-    // offsets are not confirmed: they are for tools, which have to work during outages.
+    // With the offsets of a deposed coordinator, consumers would read records again.
     let mut confirmations = BTreeMap::new();
 
     // All calls are made before the first answer is waited for.
@@ -52,7 +53,7 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
         let unknown = take_unknown(&access, &image, &mut group, version >= TOPIC_IDS);
 
         let shards = &request.broker.groups;
-        let shard_to_confirm = group.topics.as_ref().and_then(|_| shards.partition_of(&group.group_id));
+        let shard_to_confirm = shards.partition_of(&group.group_id).filter(|_| !may_be_outdated);
         if let Some(shard) = shard_to_confirm {
             confirmations.entry(shard).or_insert_with(|| shards.confirm_leadership(shard));
         }

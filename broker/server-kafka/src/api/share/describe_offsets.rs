@@ -1,9 +1,14 @@
 //! DescribeShareGroupOffsets (90): the start offsets of share groups, and their lag (KIP-1226).
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use chronik_base_protocol::ids::TopicIdPartition;
+use chronik_cluster_coordinators::coordinator::Answered;
 use chronik_logic_controller::ControllerError;
 use chronik_logic_coordinators::share::state::Progress;
 use chronik_logic_data::metadata::MetadataImage;
+use chronik_logic_data::outdated_offsets::OUTDATED_OFFSETS_TAG;
+use futures::future::join_all;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::describe_share_group_offsets_request::DescribeShareGroupOffsetsRequestGroup as RequestedGroup;
 use kafka_protocol::messages::describe_share_group_offsets_response::{
@@ -29,14 +34,19 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
     let (Unchanged(body), access) = request.open::<Unchanged<DescribeShareGroupOffsetsRequest>>()?;
     let broker = request.broker.clone();
     request.later(async move {
+        let may_be_outdated = body.unknown_tagged_fields.contains_key(&OUTDATED_OFFSETS_TAG);
+        let routes =
+            if may_be_outdated { Routes::new() } else { confirm_routes(&broker, &body.groups).await };
+
         let mut groups = Vec::new();
         let mut found = Vec::new();
         for requested in
             limit_repeats_by(body.groups, |group| group.topics.is_none().then(|| group.group_id.clone()))
         {
             let mut group = Group::default().with_group_id(requested.group_id.clone());
-            let described =
-                describe(&broker, &access, requested, &mut found).await.map(|topics| group.topics = topics);
+            let described = describe(&broker, &access, &routes, requested, &mut found)
+                .await
+                .map(|topics| group.topics = topics);
             (group.error_code, group.error_message) = broker.error_fields(API.key, described);
             groups.push(group);
         }
@@ -44,6 +54,18 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
         let lags = lags(&broker, found).await;
         WithLags(DescribeShareGroupOffsetsResponse::default().with_groups(groups), lags)
     })
+}
+
+/// By partition of the state topic, whether this broker knows its current leader.
+type Routes = BTreeMap<i32, Answered<()>>;
+
+/// A deposed share coordinator would answer with outdated offsets, which links and tools may copy.
+async fn confirm_routes(broker: &Broker, groups: &[RequestedGroup]) -> Routes {
+    let coordinator = &broker.shares.store.coordinator;
+    let shards: BTreeSet<i32> =
+        groups.iter().filter_map(|group| coordinator.partition_of(&group.group_id)).collect();
+    let confirmed = join_all(shards.iter().map(|shard| coordinator.confirm_route(*shard))).await;
+    shards.into_iter().zip(confirmed).collect()
 }
 
 /// The number of records that each partition has yet to deliver; -1 if its start or its end is unknown.
@@ -61,6 +83,7 @@ async fn lags(broker: &Broker, found: Vec<Option<Progress>>) -> Vec<i64> {
 async fn describe(
     broker: &Broker,
     access: &Access,
+    routes: &Routes,
     requested: RequestedGroup,
     found: &mut Vec<Option<Progress>>,
 ) -> Result<Vec<Topic>, ControllerError> {
@@ -69,7 +92,13 @@ async fn describe(
         return Err(failed(ResponseError::InvalidGroupId));
     }
 
-    let stored = broker.shares.store.list(&requested.group_id).await.map_err(failed)?;
+    let store = &broker.shares.store;
+    if let Some(confirmed) =
+        store.coordinator.partition_of(&requested.group_id).and_then(|shard| routes.get(&shard))
+    {
+        confirmed.map_err(failed)?;
+    }
+    let stored = store.list(&requested.group_id).await.map_err(failed)?;
     let image = broker.metadata.image();
     let wanted = match requested.topics {
         Some(topics) => topics.into_iter().map(|topic| (topic.topic_name, topic.partitions)).collect(),
