@@ -7,7 +7,7 @@ use std::process::Stdio;
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
-use crate::common::cluster::Cluster;
+use crate::common::cluster::{Cluster, eventually};
 
 /// The topics `a` and `b` have three records each, of which the group `g` has read one and two.
 async fn with_offsets() -> Result<Cluster> {
@@ -110,6 +110,9 @@ async fn offsets_that_may_be_outdated_are_shown_but_not_exported() -> Result<()>
         assert!(note.starts_with("Still trying"), "{group}: {note:?}");
         exports.push(export);
     }
+    let warning = "__consumer_offsets-0 are refused, since it may have been replaced: no controller answers, and there is no \
+                   confirmation from broker 1";
+    eventually(async || cluster.log(2).contains(warning).then_some(()).context("no warning")).await?;
 
     cluster.start(1)?;
     for export in exports {

@@ -33,6 +33,7 @@ use chronik_store_disk::handle::Logs;
 use chronik_store_disk::handle::led::LedPartition;
 use futures::future::join_all;
 use kafka_protocol::error::ResponseError;
+use leadership::LeaderCheck;
 pub(crate) use machine::{Machine, Origin, Outcome, Record, Transactional, Work};
 pub use memory::Memory;
 use slot::Slot;
@@ -84,19 +85,21 @@ struct Parts<M: Machine> {
     loads: Arc<Semaphore>,
     slow_steps: Arc<Semaphore>,
     memory: Arc<Memory>,
+    leader_check: Arc<LeaderCheck>,
     /// `offsets.commit.timeout.ms`
     commit_limit: Duration,
 }
 
 impl<M: Machine> Clone for Parts<M> {
     fn clone(&self) -> Self {
-        let Parts { setup, timer, loads, slow_steps, memory, commit_limit } = self;
+        let Parts { setup, timer, loads, slow_steps, memory, leader_check, commit_limit } = self;
         Parts {
             setup: setup.clone(),
             timer: timer.clone(),
             loads: loads.clone(),
             slow_steps: slow_steps.clone(),
             memory: memory.clone(),
+            leader_check: leader_check.clone(),
             commit_limit: *commit_limit,
         }
     }
@@ -107,12 +110,14 @@ impl<M: Machine> Coordinator<M> {
     pub(crate) fn start(setup: Setup<M>) -> Arc<Coordinator<M>> {
         let loads = Arc::new(Semaphore::new(MAX_CONCURRENT_LOADS));
         let commit_limit = settings::OFFSETS_COMMIT_TIMEOUT.get(&setup.metadata.image());
+        let leader_check = Arc::new(LeaderCheck::new(setup.metadata.clone(), commit_limit));
         let parts = Parts {
             setup: Arc::new(setup),
             timer: Arc::default(),
             loads,
             slow_steps: Arc::new(Semaphore::new(MAX_SLOW_STEPS)),
             memory: Arc::default(),
+            leader_check,
             commit_limit,
         };
         let coordinator =
@@ -184,9 +189,7 @@ impl<M: Machine> Coordinator<M> {
         let epoch = topic.partition(partition).ok_or(unavailable)?.leader_epoch;
 
         let id = TopicIdPartition { topic_id: topic.id, partition };
-        let is_confirmed =
-            leadership::confirm_epoch(self.metadata(), id, epoch, self.parts.commit_limit).await;
-        is_confirmed.ok_or(unavailable)
+        self.parts.leader_check.confirm_epoch(id, epoch).await.ok_or(unavailable)
     }
 
     /// Passes a request to the shard of a partition.

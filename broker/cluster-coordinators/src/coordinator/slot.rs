@@ -35,7 +35,7 @@ use super::machine::{AnswerSender, Work};
 use super::memory::Charge;
 use super::release::{Release, release_in_order};
 use super::uncommitted::Uncommitted;
-use super::{Answered, Machine, Origin, Outcome, Parts, Record, Term, Transactional, leadership, load};
+use super::{Answered, Machine, Origin, Outcome, Parts, Record, Term, Transactional, load};
 
 /// How long to wait before another attempt to load a partition.
 const RETRY_LOAD_AFTER: Duration = Duration::from_secs(5);
@@ -130,10 +130,7 @@ impl<M: Machine> Slot<M> {
     /// # Errors
     /// One that makes clients retry.
     pub async fn confirm_leadership(&self) -> Result<(), ResponseError> {
-        let Parts { setup, commit_limit, .. } = &self.parts;
-        let is_confirmed =
-            leadership::confirm_epoch(&setup.metadata, self.id, self.epoch, *commit_limit).await;
-
+        let is_confirmed = self.parts.leader_check.confirm_epoch(self.id, self.epoch).await;
         if self.is_closed() {
             Err(ResponseError::NotCoordinator)
         } else if is_confirmed {

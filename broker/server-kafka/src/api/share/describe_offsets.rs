@@ -96,7 +96,8 @@ async fn describe(
     if let Some(confirmed) =
         store.coordinator.partition_of(&requested.group_id).and_then(|shard| routes.get(&shard))
     {
-        confirmed.map_err(failed)?;
+        let why = "Neither a controller nor its followers confirm that the share coordinator still leads.";
+        confirmed.map_err(|error| ControllerError::new(error, why))?;
     }
     let stored = store.list(&requested.group_id).await.map_err(failed)?;
     let image = broker.metadata.image();
