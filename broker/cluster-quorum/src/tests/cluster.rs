@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use chronik_base_protocol::ids::{BrokerId, DiskUuid, LeaderEpoch, TopicId, TopicIdPartition, Uuid};
+use chronik_base_protocol::ids::{BrokerId, DiskUuid, TopicId, TopicIdPartition, Uuid};
 use chronik_cluster_peer::{Introduction, PeerRequest, PeerResponse};
 use chronik_logic_controller::{BrokerAnswer, BrokerRequest, ControllerError, DiskDelay, Join, VoterChange};
 use chronik_logic_data::feature_level::FEATURE_LEVEL;
@@ -473,5 +473,8 @@ async fn a_broker_tells_no_leader_epoch_until_it_has_caught_up() {
         assert_eq!(known_epoch().await, None);
         controller.peers().isolated.store(false, Ordering::SeqCst);
     });
-    assert_eq!(known_epoch().await, Some(LeaderEpoch(0)));
+
+    // It has risen if the restarted broker was the leader.
+    let current = controller.image().partition(id).unwrap().leader_epoch;
+    assert_eq!(known_epoch().await, Some(current));
 }
