@@ -45,7 +45,7 @@ impl LeaderCheck {
         };
         let is_confirmed = tokio::select! {
             biased;
-            Ok(Ok(())) = timeout(self.controller_limit, self.metadata.refresh()) => true,
+            true = self.refresh_metadata() => true,
             true = by_followers => true,
             else => false,
         };
@@ -55,6 +55,11 @@ impl LeaderCheck {
         }
         let image = self.metadata.image();
         is_confirmed && image.partition(id).is_some_and(|partition| partition.leader_epoch == epoch)
+    }
+
+    /// Whether the controller has brought this broker's metadata up to date in time.
+    pub async fn refresh_metadata(&self) -> bool {
+        matches!(timeout(self.controller_limit, self.metadata.refresh()).await, Ok(Ok(())))
     }
 
     /// The followers that a clean election may have chosen, and that do not answer or know a later epoch.

@@ -179,12 +179,18 @@ impl<M: Machine> Coordinator<M> {
         async move { shard.ok_or(ResponseError::NotCoordinator)?.confirm_leadership().await }
     }
 
-    /// Checks that this broker knows the current leader of a partition, before it sends a read there.
+    /// Checks that this broker knows the current leader of a partition, before it sends a read there. For `None`, checks that the
+    /// topic still does not exist.
     ///
     /// # Errors
     /// One that makes clients retry.
-    pub async fn confirm_route(&self, partition: i32) -> Answered<()> {
+    pub async fn confirm_route(&self, partition: Option<i32>) -> Answered<()> {
         let unavailable = ResponseError::CoordinatorNotAvailable;
+        let Some(partition) = partition else {
+            let is_current = self.parts.leader_check.refresh_metadata().await;
+            return (is_current && self.metadata().image().topic(M::TOPIC).is_none()).ok_or(unavailable);
+        };
+
         let topic = self.metadata().image().topic(M::TOPIC).cloned().ok_or(unavailable)?;
         let epoch = topic.partition(partition).ok_or(unavailable)?.leader_epoch;
 

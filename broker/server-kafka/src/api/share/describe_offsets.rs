@@ -56,14 +56,14 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
     })
 }
 
-/// By partition of the state topic, whether this broker knows its current leader.
-type Routes = BTreeMap<i32, Answered<()>>;
+/// By partition of the state topic, whether this broker knows its current leader. The key is `None` if it knows no such topic.
+type Routes = BTreeMap<Option<i32>, Answered<()>>;
 
 /// A deposed share coordinator would answer with outdated offsets, which links and tools may copy.
 async fn confirm_routes(broker: &Broker, groups: &[RequestedGroup]) -> Routes {
     let coordinator = &broker.shares.store.coordinator;
-    let shards: BTreeSet<i32> =
-        groups.iter().filter_map(|group| coordinator.partition_of(&group.group_id)).collect();
+    let shards: BTreeSet<Option<i32>> =
+        groups.iter().map(|group| coordinator.partition_of(&group.group_id)).collect();
     let confirmed = join_all(shards.iter().map(|shard| coordinator.confirm_route(*shard))).await;
     shards.into_iter().zip(confirmed).collect()
 }
@@ -94,7 +94,7 @@ async fn describe(
 
     let store = &broker.shares.store;
     if let Some(confirmed) =
-        store.coordinator.partition_of(&requested.group_id).and_then(|shard| routes.get(&shard))
+        routes.get(&None).or_else(|| routes.get(&store.coordinator.partition_of(&requested.group_id)))
     {
         let why = "Neither a controller nor its followers confirm that the share coordinator still leads.";
         confirmed.map_err(|error| ControllerError::new(error, why))?;

@@ -146,3 +146,17 @@ async fn a_follower_is_asked_once_for_all_groups_of_a_shard() {
     assert_eq!(response.groups.iter().filter(|group| group.error_code == 0).count(), 1_000);
     assert_eq!(of_follower.messages() - before, 1);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_broker_that_is_cut_off_does_not_say_that_a_share_group_has_no_offsets() {
+    let nodes = three_with_one_voter().await;
+    let broker = Fixture::on(Config::of(&[("broker.id", "2")]).unwrap(), nodes[1].store().clone(), None);
+    let group = DescribeShareGroupOffsetsRequestGroup::default().with_group_id(GroupId(text(GROUP)));
+    let request = DescribeShareGroupOffsetsRequest::default().with_groups(vec![group]);
+    let error = async || ResponseError::try_from_code(broker.call(0, &request).await.groups[0].error_code);
+    assert_eq!(error().await, None);
+
+    // The others may create the state topic meanwhile.
+    nodes[1].peers().isolated.store(true, Ordering::SeqCst);
+    assert_eq!(error().await, Some(ResponseError::CoordinatorNotAvailable));
+}
