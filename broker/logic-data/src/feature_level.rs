@@ -1,7 +1,7 @@
 //! The feature levels, and the metadata records, formats and peer requests that each of them allows.
 
 /// The newest feature level that this version can run at, and the one a new cluster begins with.
-pub const FEATURE_LEVEL: u16 = 14;
+pub const FEATURE_LEVEL: u16 = 15;
 
 /// From this feature level on, `MetadataRecord::KafkaPlacement` may occur. Clusters that were founded at
 /// level 1 keep their level, so that the program that founded them can still open them.
@@ -100,3 +100,7 @@ pub const DETAILS_LEVEL: u16 = 13;
 /// has lost, and the metadata records that a loss was accepted (ADR 0021). A coordinator may ask its followers whether it
 /// still leads.
 pub const LOSSES_LEVEL: u16 = 14;
+
+/// From this feature level on, the metadata records which eligible replicas have crashed, and their logs are compared before
+/// one of them leads (ADR 0024).
+pub const COMPARISON_LEVEL: u16 = 15;

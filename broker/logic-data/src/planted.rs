@@ -187,6 +187,12 @@ bugs! {
     StateNotRebuilt,
     /// A fenced log drops the runs that the WAL has, in favour of their damaged copies in a segment.
     ReplayedRunsDiscarded,
+    /// After a crash of all in-sync replicas, the first one that returns leads without a comparison of the logs.
+    ShortLogLeads,
+    /// Replay drops every batch of a damaged group, including the intact ones.
+    DamageLosesWholeGroup,
+    /// A damaged follower deletes its log before it copies the leader's.
+    DamagedFollowerDeletesLog,
     /// Each of the following switches one loop of [flow control](crate::flow) off.
     NoAdaptiveDelay,
     NoSpeedEstimate,

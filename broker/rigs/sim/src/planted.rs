@@ -166,8 +166,10 @@ pub fn mix_for(bug: Bug) -> Mix {
         | Bug::NoBypassSwitch
         | Bug::FixedBypassThreshold
         | Bug::NoQuietTopics => (&[], &[]),
-        Bug::RestartedBrokersLeaveAlone => (&[], &[]),
-        Bug::StateNotRebuilt | Bug::ReplayedRunsDiscarded => (&[SingleBroker], &[]),
+        Bug::RestartedBrokersLeaveAlone | Bug::ShortLogLeads | Bug::DamagedFollowerDeletesLog => (&[], &[]),
+        Bug::StateNotRebuilt | Bug::ReplayedRunsDiscarded | Bug::DamageLosesWholeGroup => {
+            (&[SingleBroker], &[])
+        }
         Bug::CheckpointBlocked => (&[SingleBroker, TinyLogs], &[UnwritableDirectory]),
     };
     let damage_rounds = if faults.is_empty() { 8 } else { 0 };
