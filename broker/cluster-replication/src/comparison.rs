@@ -1,5 +1,7 @@
 //! Collects the logs of partitions that can get a leader only by a comparison, and has the controller elect the longest.
 //! Every replica does so; the controller rejects all requests but the first.
+//!
+//! Once the reports are enough for an election, the missing ones are awaited for `chronik.election.wait.ms` (ADR 0024).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -8,15 +10,17 @@ use std::time::Duration;
 use chronik_base_protocol::ids::{BrokerId, LeaderEpoch, TopicIdPartition};
 use chronik_cluster_peer::{PeerRequest, PeerResponse};
 use chronik_logic_controller::{
-    BrokerAnswer, BrokerRequest, Comparison, LogReport, Longest, is_active, longest_log,
+    BrokerAnswer, BrokerRequest, Comparison, LogReport, Longest, awaited_replicas, is_active, longest_log,
 };
+use chronik_logic_data::metadata::config::settings;
 use chronik_logic_data::metadata::{MetadataImage, PartitionImage};
+use chronik_logic_data::simulated_bug;
 use futures::future::join_all;
 use tokio::time::{Instant, sleep};
 
 use super::Replication;
 
-const RETRY: Duration = Duration::from_millis(200);
+const RETRY: Duration = Duration::from_millis(100);
 const ANSWER_LIMIT: Duration = Duration::from_secs(2);
 /// The partitions in one request, which become one entry of the metadata log.
 const PARTITIONS_MAX: usize = 500;
@@ -24,6 +28,44 @@ const PARTITIONS_MAX: usize = 500;
 const WARN_AFTER: Duration = Duration::from_secs(10);
 
 type Waiting<'a> = (TopicIdPartition, &'a PartitionImage);
+
+/// The limited waits for missing reports.
+#[derive(Default)]
+struct Waits {
+    /// When each partition first had enough reports for an election, in its leader epoch.
+    began: BTreeMap<(TopicIdPartition, LeaderEpoch), Instant>,
+    /// The brokers that the log has named as awaited.
+    logged: BTreeSet<BrokerId>,
+}
+
+impl Waits {
+    /// Whether the wait of this partition has begun, and has not timed out.
+    fn is_running(&self, image: &MetadataImage, (id, partition): Waiting<'_>) -> bool {
+        simulated_bug!(FirstLogLeads => return false);
+        let began = self.began.get(&(id, partition.leader_epoch));
+        began.is_some_and(|began| began.elapsed() < settings::ELECTION_WAIT.get(image))
+    }
+
+    /// Whether the partition waits for a broker that is down, so that asking the others again would be of no use.
+    fn is_for_stopped_broker(&self, image: &MetadataImage, waiting @ (_, partition): Waiting<'_>) -> bool {
+        self.is_running(image, waiting)
+            && awaited_replicas(image, partition, &[]).iter().any(|id| !is_active(image, *id))
+    }
+
+    /// Begins the wait of a partition for the `missing` replicas, unless it has begun already.
+    fn begin(&mut self, image: &MetadataImage, (id, partition): Waiting<'_>, missing: &[BrokerId]) {
+        self.began.entry((id, partition.leader_epoch)).or_insert_with(Instant::now);
+        for broker in missing.iter().filter(|broker| !is_active(image, **broker)) {
+            if self.logged.insert(*broker) {
+                tracing::info!(
+                    "all in-sync replicas of some partitions have crashed: waiting up to {:?} for broker {broker}, \
+                     whose logs may be the longest (chronik.election.wait.ms)",
+                    settings::ELECTION_WAIT.get(image)
+                );
+            }
+        }
+    }
+}
 
 /// Runs until it is aborted.
 pub async fn run(replication: Arc<Replication>) {
@@ -33,17 +75,17 @@ pub async fn run(replication: Arc<Replication>) {
 
         // Tries again and again, until no partition waits for a comparison any more.
         let mut ids = BTreeSet::new();
+        let mut waits = Waits::default();
         let mut warn_at = Some(Instant::now() + WARN_AFTER);
         while !(ids.is_empty() && changed.is_empty()) {
             ids.extend(changed.take());
             let image = replication.metadata.image();
-            let (ready, blocked): (Vec<_>, Vec<_>) = awaiting_comparison(&image, &ids)
+            let (mut ready, blocked): (Vec<_>, Vec<_>) = awaiting_comparison(&image, &ids)
                 .into_iter()
                 .partition(|(_, partition)| partition.are_enough_to_compare(|id| is_active(&image, id)));
+            ready.retain(|waiting| !waits.is_for_stopped_broker(&image, *waiting));
 
-            for some in ready.chunks(PARTITIONS_MAX) {
-                replication.compare(&image, some).await;
-            }
+            replication.compare(&image, &ready, &mut waits).await;
             if !blocked.is_empty() && warn_at.take_if(|at| *at <= Instant::now()).is_some() {
                 warn_of_missing_brokers(&image, &blocked);
             }
@@ -53,6 +95,7 @@ pub async fn run(replication: Arc<Replication>) {
             ids.retain(|id| {
                 replication.logs.get(*id).is_some_and(|partition| partition.comparison().awaits_comparison())
             });
+            waits.began.retain(|(id, _), _| ids.contains(id));
         }
     }
 }
@@ -64,16 +107,19 @@ fn awaiting_comparison<'a>(image: &'a MetadataImage, ids: &BTreeSet<TopicIdParti
 }
 
 fn warn_of_missing_brokers(image: &MetadataImage, blocked: &[Waiting<'_>]) {
-    let former = blocked.iter().flat_map(|(_, p)| p.early_acks.former_with_records());
-    let away: BTreeSet<BrokerId> = former.filter(|id| !is_active(image, *id)).collect();
-    let away: Vec<String> = away.iter().map(ToString::to_string).collect();
+    let with_records =
+        blocked.iter().flat_map(|(_, p)| p.early_acks.former_with_records().chain(p.elr.iter().copied()));
     tracing::warn!(
         partitions = blocked.len(),
-        "partitions with ack=quorum or ack=replicated have no leader until these brokers are back, which \
-         may have acknowledged records that the others lack: {}. Start them, or run `chronik cluster \
-         give-up` to continue without them and risk losing those records",
-        away.join(", ")
+        "partitions have no leader until these brokers are back, which may have acknowledged records that the \
+         others lack: {}. Start them, or run `chronik cluster give-up` to continue without them and risk losing \
+         those records",
+        listed(with_records.filter(|id| !is_active(image, *id)).collect())
     );
+}
+
+fn listed(brokers: BTreeSet<BrokerId>) -> String {
+    brokers.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
 }
 
 impl Replication {
@@ -103,7 +149,7 @@ impl Replication {
         asked.into_iter().zip(reports).filter_map(|((id, _), report)| Some((id, report?))).collect()
     }
 
-    /// Asks the running brokers about their replicas of these partitions, with one request for each broker.
+    /// Asks the running brokers about their replicas of these partitions.
     async fn collect_reports(
         &self,
         image: &MetadataImage,
@@ -116,7 +162,10 @@ impl Replication {
             }
         }
 
-        let answers = join_all(asked.into_iter().map(|(broker, asked)| self.reports_of(broker, asked))).await;
+        let requests = asked.iter().flat_map(|(broker, asked)| {
+            asked.chunks(PARTITIONS_MAX).map(|some| self.reports_of(*broker, some.to_vec()))
+        });
+        let answers = join_all(requests.collect::<Vec<_>>()).await;
         let mut reports: BTreeMap<TopicIdPartition, Vec<LogReport>> = BTreeMap::new();
         for (id, report) in answers.into_iter().flatten() {
             reports.entry(id).or_default().push(report);
@@ -125,16 +174,27 @@ impl Replication {
     }
 
     /// Asks for the election of the longest log, in each of these partitions for which the reports show one.
-    async fn compare(&self, image: &MetadataImage, partitions: &[Waiting<'_>]) {
+    async fn compare(&self, image: &MetadataImage, partitions: &[Waiting<'_>], waits: &mut Waits) {
         let mut reports = self.collect_reports(image, partitions).await;
 
         let mut comparisons = Vec::new();
-        for &(id, partition) in partitions {
+        let mut absent = BTreeSet::new();
+        for &waiting @ (id, partition) in partitions {
             let reports = reports.remove(&id).unwrap_or_default();
             let leader_epoch = partition.leader_epoch;
             let Some(Longest { broker_id, must_start_at }) = longest_log(partition, &reports) else {
                 continue;
             };
+
+            let missing = awaited_replicas(image, partition, &reports);
+            if !missing.is_empty() {
+                waits.begin(image, waiting, &missing);
+                if waits.is_running(image, waiting) {
+                    continue;
+                }
+                absent.extend(missing);
+            }
+
             match must_start_at {
                 None => comparisons.push(Comparison { partition: id, leader_epoch, reports }),
                 // The longest log has missed a deletion of records. Its own broker applies that before the next attempt.
@@ -147,21 +207,34 @@ impl Replication {
                 }
             }
         }
-        if comparisons.is_empty() {
-            return;
+        self.elect(&comparisons, absent).await;
+    }
+
+    /// Sends the comparisons to the controller. The `absent` brokers have not reported in time for some of them.
+    async fn elect(&self, comparisons: &[Comparison], absent: BTreeSet<BrokerId>) {
+        let mut partitions = 0;
+        for some in comparisons.chunks(PARTITIONS_MAX) {
+            match self.metadata.request(BrokerRequest::ElectLongest(some.to_vec())).await {
+                Ok(BrokerAnswer::Isrs(results)) => partitions += results.iter().flatten().count(),
+                other => {
+                    tracing::warn!("the replicas with the longest logs cannot be elected leaders: {other:?}");
+                    break;
+                }
+            }
         }
 
-        match self.metadata.request(BrokerRequest::ElectLongest(comparisons)).await {
-            Ok(BrokerAnswer::Isrs(results)) => match results.iter().flatten().count() {
-                0 => {}
-                partitions => tracing::info!(
-                    partitions,
-                    "all in-sync replicas had crashed: the replicas with the longest logs were elected leaders"
-                ),
-            },
-            other => {
-                tracing::warn!("the replicas with the longest logs cannot be elected leaders: {other:?}")
-            }
+        if partitions > 0 && absent.is_empty() {
+            tracing::info!(
+                partitions,
+                "the logs were compared, and the replicas with the longest were elected leaders"
+            );
+        } else if partitions > 0 {
+            tracing::warn!(
+                partitions,
+                "the replicas with the longest logs were elected leaders without these brokers, which have not \
+                 reported in time: {}. When they return, they set aside any records that the leaders lack",
+                listed(absent)
+            );
         }
     }
 }

@@ -68,7 +68,7 @@ pub use maintenance::restart::{
     Affected, AffectedList, PostRestart, PreRestart, Quorum, disk_loss, post_restart, pre_restart,
 };
 pub use maintenance::{MaintenanceRequest, Operation, Remaining, maintain, remaining};
-pub use partitions::comparison::{Comparison, Longest, elect_longest, longest_log};
+pub use partitions::comparison::{Comparison, Longest, awaited_replicas, elect_longest, longest_log};
 pub use partitions::elections::{Elected, ElectionType, elect_leaders};
 pub use partitions::isr::{IsrResults, change_isrs};
 pub use partitions::tier::{TierChange, change_tiers};

@@ -36,6 +36,15 @@ fn with_former(p: &PartitionImage, mut next: PartitionImage) -> PartitionImage {
     next
 }
 
+/// Removes the entries of [`Crashes`](chronik_logic_data::metadata::Crashes) that no longer apply.
+fn without_settled_crashes(mut p: PartitionImage) -> PartitionImage {
+    // The only replica has no other log to be compared with.
+    p.crashes.untrusted.retain(|id| p.elr.contains(id) && p.replicas.len() > 1);
+    // A replica that has moved away stays in this list, because it may still have its log.
+    p.crashes.uncompared.retain(|id, _| !p.isr.contains(id));
+    p
+}
+
 /// The partition without relying on any record of this replica, which is not in the ISR.
 pub(super) fn without_records_of(mut p: PartitionImage, id: BrokerId) -> PartitionImage {
     p.elr.retain(|other| *other != id);
@@ -98,7 +107,7 @@ pub(super) fn partition_change(
     next: PartitionImage,
     new_epoch: NewEpoch,
 ) -> Result<Option<MetadataRecord>, ControllerError> {
-    let next = with_former(p, next);
+    let next = without_settled_crashes(with_former(p, next));
     let same_replicas =
         next.replicas.len() == p.replicas.len() && next.replicas.iter().all(|id| p.replicas.contains(id));
     let has_new_epoch = new_epoch == NewEpoch::Always || next.leader != p.leader || !same_replicas;
@@ -125,6 +134,7 @@ pub(super) fn partition_change(
         isr: (next.isr != p.isr).then_some(next.isr),
         elr: (next.elr != p.elr).then_some(next.elr),
         early_acks: (next.early_acks != p.early_acks).then_some(next.early_acks),
+        crashes: (next.crashes != p.crashes).then_some(next.crashes),
         leader: (next.leader != p.leader).then_some(next.leader),
         leader_epoch: LeaderEpoch(leader_epoch),
         partition_epoch: PartitionEpoch(partition_epoch),

@@ -8,9 +8,11 @@ use chronik_logic_data::metadata::testing::without_brokers;
 pub use chronik_logic_data::metadata::testing::{apply, apply_with_changes, broker_ids, with_setting};
 use chronik_logic_data::metadata::{MetadataImage, PartitionImage};
 
+use super::replicas::all_partitions;
 use super::{
-    ControllerError, Intent, IsrChange, LeaseRequest, NewTopic, Reassign, Registration, Sessions,
-    acquire_lease, change_isrs, create_topics, reassign, register_broker, unfence_broker,
+    Comparison, ControllerError, Intent, IsrChange, LeaseRequest, LogReport, NewTopic, Reassign,
+    Registration, Sessions, acquire_lease, change_isrs, create_topics, elect_longest, reassign,
+    register_broker, unfence_broker,
 };
 
 /// The request of a broker that starts, always on the same disk.
@@ -113,6 +115,30 @@ pub fn settled(image: &MetadataImage) -> MetadataImage {
         records = crate::evacuate(image).unwrap();
     }
     if records.is_empty() { image.clone() } else { settled(&apply(image, &records)) }
+}
+
+/// The image after the running replicas have reported equal logs, wherever a comparison is awaited.
+pub fn with_equal_logs_compared(image: &MetadataImage) -> MetadataImage {
+    let report = |broker_id: &BrokerId| {
+        let broker_epoch = image.broker(*broker_id).filter(|broker| broker.is_active())?.broker_epoch;
+        Some(LogReport {
+            broker_id: *broker_id,
+            broker_epoch,
+            log_start: 0,
+            end: 0,
+            epochs: Vec::new(),
+            committed: 0,
+            is_damaged: false,
+        })
+    };
+    let comparisons: Vec<Comparison> = all_partitions(image)
+        .map(|(topic, partition, p)| Comparison {
+            partition: TopicIdPartition { topic_id: topic.id, partition },
+            leader_epoch: p.leader_epoch,
+            reports: p.replicas.iter().filter_map(report).collect(),
+        })
+        .collect();
+    apply(image, &elect_longest(image, &comparisons).0)
 }
 
 /// The partition `t-0`, which the following functions are about.

@@ -70,6 +70,13 @@ pub struct LogReport {
     pub end: Offset,
     /// The log's leader epochs, starting at the epoch of the last record that is known to be committed.
     pub epochs: Vec<EpochStart>,
+    /// The records below this offset are known to be committed.
+    #[serde(default)]
+    pub committed: Offset,
+    /// The replica is fenced or incomplete, so it may lack records before its end. Such a replica reports only from
+    /// [`COMPARISON_LEVEL`](crate::feature_level::COMPARISON_LEVEL) on.
+    #[serde(default)]
+    pub is_damaged: bool,
 }
 
 impl LogReport {
@@ -78,7 +85,15 @@ impl LogReport {
         let end = log.log_end();
         let is_needed = |entry: &&EpochStart| Some(entry.epoch) >= first && entry.start_offset < end;
         let epochs = log.leader_epochs().entries().iter().filter(is_needed).copied().collect();
-        LogReport { broker_id, broker_epoch, log_start: log.log_start(), end, epochs }
+        LogReport {
+            broker_id,
+            broker_epoch,
+            log_start: log.log_start(),
+            end,
+            epochs,
+            committed: log.high_watermark(),
+            is_damaged: false,
+        }
     }
 
     /// The epoch of the record before `offset`.
@@ -86,9 +101,21 @@ impl LogReport {
         self.epochs.iter().rfind(|entry| entry.start_offset < offset).map(|entry| entry.epoch)
     }
 
+    /// Whether this log has the records that the other log has below `offset`, or committed records in their place.
+    fn has_up_to(&self, offset: Offset, other: &LogReport) -> bool {
+        // The report names no epochs for the committed part of the log, so that part cannot be compared.
+        offset <= self.committed
+            || (offset <= self.end && self.epoch_before(offset) == other.epoch_before(offset))
+    }
+
     /// Whether the other log is a prefix of this log.
     pub fn contains(&self, other: &LogReport) -> bool {
-        other.end <= self.end && self.epoch_before(other.end) == other.epoch_before(other.end)
+        self.has_up_to(other.end, other)
+    }
+
+    /// Whether this log has all records that the other replica knows to be committed.
+    pub fn has_committed_records_of(&self, other: &LogReport) -> bool {
+        self.has_up_to(other.committed, other)
     }
 }
 

@@ -64,7 +64,7 @@ pub enum PeerRequest {
     CatchUp(CatchUpRequest),
     /// For coordinators of transactional ids, and leaders of partitions.
     Transactions(TransactionBatch),
-    /// For coordinators of transactional ids, after a loss was accepted. From feature level 14 on.
+    /// For coordinators of transactional ids, after an unclean election or an accepted loss. From feature level 14 on.
     Inquiry(Inquiry),
     /// Asks for a partition's leader epoch in the broker's metadata. From feature level 14 on.
     LeaderEpoch(TopicIdPartition),

@@ -4,7 +4,8 @@
 //! A broker registers once its logs are recovered. Its registration ends its earlier incarnation, and it may become a
 //! leader once it is unfenced. Where other replicas are in sync, it leaves the ISR, and follows until it has caught up.
 //! A fenced broker is in no ISR (invariant 8): where too few others are left, it stays eligible (KIP-966), and where
-//! there are none, the partition has no leader until it is back, with a new leader epoch.
+//! there are none, the partition has no leader until it is back, with a new leader epoch. After a crash, it leads only if a
+//! [comparison](crate::partitions::comparison) shows that its log is the longest.
 //!
 //! With many partitions, each of these takes several entries of the log. The broker's own record comes last, so that
 //! another controller can see that something is left to do.
@@ -15,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use chronik_base_protocol::ids::{BrokerEpoch, BrokerId, DiskUuid, TopicId, Uuid};
-use chronik_logic_data::feature_level::{INTEGRITY_LEVEL, MAINTENANCE_LEVEL};
+use chronik_logic_data::feature_level::{COMPARISON_LEVEL, INTEGRITY_LEVEL, MAINTENANCE_LEVEL};
 use chronik_logic_data::metadata::config::CORDONED;
 use chronik_logic_data::metadata::image::PartitionImage;
 use chronik_logic_data::metadata::{
@@ -138,7 +139,10 @@ pub fn register_broker(
     // The stop was clean only if the incarnation that flushed its records is the one that was registered last.
     let mut is_clean = before.map(|b| b.incarnation) == request.clean_stop;
     simulated_bug!(CrashedReplicaLeads => is_clean = true);
-    let restart = Restart { image, request, is_alone, is_clean, has_lost_disk: replaced.is_some() };
+    let mut may_be_short = !is_clean && image.feature_level() >= COMPARISON_LEVEL;
+    simulated_bug!(ShortLogLeads => may_be_short = false);
+    let restart =
+        Restart { image, request, is_alone, is_clean, may_be_short, has_lost_disk: replaced.is_some() };
 
     // One change more than fits into an entry of the metadata log shows that the registration needs several entries. The
     // limit lets an entry reach the other voters in time, so the only broker needs none.
@@ -193,6 +197,8 @@ struct Restart<'a> {
     is_alone: bool,
     /// Its last incarnation has flushed all its records.
     is_clean: bool,
+    /// The broker has crashed, so its disk may have lost flushed records in a way that the start cannot notice.
+    may_be_short: bool,
     has_lost_disk: bool,
 }
 
@@ -219,6 +225,13 @@ impl Restart<'_> {
             // After a crash, the replica can be trusted to have only what it had flushed.
             next.early_acks.reduce(id, Kept::Flushed);
         }
+        let has_other_replicas =
+            p.replicas.iter().any(|other| *other != id && image.broker(*other).is_some());
+        if !has_other_replicas {
+            next.crashes.untrusted.clear();
+        } else if self.may_be_short {
+            next.crashes.distrust(id);
+        }
 
         let is_among = |partitions: &BTreeMap<TopicId, Vec<i32>>| {
             partitions.get(&topic.id).is_some_and(|numbers| numbers.contains(&number))
@@ -228,17 +241,14 @@ impl Restart<'_> {
         // A damaged log is given up unless it is the last one that may be elected.
         let is_dispensable = next.has_candidate_besides(id) || !p.is_candidate(id);
         // A disk that was restored from a backup yields to any other replica: even one that was out of sync may have more.
-        let has_other_replicas =
-            || p.replicas.iter().any(|other| *other != id && image.broker(*other).is_some());
-        if self.has_lost_disk
-            || (is_damaged && is_dispensable)
-            || (request.is_restored && has_other_replicas())
+        if self.has_lost_disk || (is_damaged && is_dispensable) || (request.is_restored && has_other_replicas)
         {
             next = without_records_of(next, id);
         } else if is_damaged && !is_among(&request.losses.unresolved) {
             // No other replica may be elected, so the partition continues with this log. (While it is fenced, it may still get
             // its records back.) Forgetting the early acknowledgements makes the replica eligible although it may lack some.
             next.early_acks = EarlyAcks::default();
+            next.crashes.untrusted.clear();
             // Replicas that were out of sync may have the records that this one has lost.
             let cause = if is_accepted { Unclean::AcceptedLoss } else { Unclean::Other };
             unclean_elections.extend(unclean_election(image, (topic, number, p), cause));

@@ -182,6 +182,7 @@ mod tests {
             isr: Some(vec![BrokerId(1), BrokerId(2)]),
             elr: None,
             early_acks: None,
+            crashes: None,
             leader: None,
             leader_epoch: p.leader_epoch,
             partition_epoch: PartitionEpoch(p.partition_epoch.0 + 1),

@@ -2,7 +2,7 @@
 //! administrator gives up.
 
 use chronik_base_protocol::ids::{BrokerId, TopicIdPartition};
-use chronik_logic_data::feature_level::SAFE_DEFAULTS_LEVEL;
+use chronik_logic_data::feature_level::{COMPARISON_LEVEL, SAFE_DEFAULTS_LEVEL};
 use chronik_logic_data::metadata::image::NO_LEADER;
 use chronik_logic_data::metadata::{EarlyAcks, Kept, MetadataImage, MetadataRecord, PartitionImage};
 use kafka_protocol::error::ResponseError;
@@ -27,13 +27,19 @@ fn kept_replicas(p: &PartitionImage) -> Vec<BrokerId> {
     p.replicas.iter().copied().filter(|id| p.original().contains(id) || p.is_candidate(*id)).collect()
 }
 
-/// The records that make `leader` the only replica in sync, even if it lacks records. `p` may have new replicas.
+/// The records that give a partition a leader even if it lacks records: the running replica with the longest log, or else
+/// `leader`. `p` may have new replicas.
 pub(crate) fn elect_uncleanly(
     image: &MetadataImage,
-    (topic, number, current): Located<'_>,
+    located @ (topic, number, current): Located<'_>,
     p: PartitionImage,
     leader: BrokerId,
 ) -> Result<Vec<MetadataRecord>, ControllerError> {
+    if can_compare(image, current) {
+        // The comparison elects a leader after a limited wait, and that election is not unclean.
+        return Ok(Vec::new());
+    }
+
     // If the leader may have lost records that were acknowledged early, a comparison finds the longest log instead.
     let is_former_with_records = current.early_acks.former_with_records().any(|id| id == leader);
     if is_former_with_records
@@ -41,26 +47,42 @@ pub(crate) fn elect_uncleanly(
         && !current.is_eligible(leader)
     {
         let away = current.early_acks.former_with_records().filter(|id| !is_active(image, *id));
-        return compare_without(image, (topic, number, current), away);
+        return compare_without(image, located, away);
     }
-    make_only_member(image, (topic, number, current), p, leader, Unclean::Other)
+
+    let running: Vec<BrokerId> = kept_replicas(&p).into_iter().filter(|id| is_active(image, *id)).collect();
+    if running.len() < 2 || current.is_candidate(leader) || image.feature_level() < COMPARISON_LEVEL {
+        return make_only_member(image, located, p, leader, Unclean::Other);
+    }
+
+    // The running replicas become the candidates of a comparison.
+    let mut next =
+        PartitionImage { isr: Vec::new(), early_acks: EarlyAcks::default(), ..without_lossy_move(p, leader) };
+    next.elr.clone_from(&running);
+    next.crashes.untrusted = running;
+    let change = partition_change(topic, number, current, next, NewEpoch::IfNeeded)?;
+    Ok(unclean_election(image, located, Unclean::Other).into_iter().chain(change).collect())
+}
+
+/// Cancels a move that would count as complete once `leader` leads, and would then delete the records that it lacks.
+fn without_lossy_move(mut p: PartitionImage, leader: BrokerId) -> PartitionImage {
+    if !p.is_candidate(leader) && p.removing().any(|id| p.is_candidate(id)) {
+        let kept = kept_replicas(&p);
+        p.replicas.retain(|id| kept.contains(id) || *id == leader);
+        p.reassignment = None;
+    }
+    p
 }
 
 /// The records that make `leader` the only member of the ISR, with nobody else eligible.
 fn make_only_member(
     image: &MetadataImage,
     (topic, number, current): Located<'_>,
-    mut p: PartitionImage,
+    p: PartitionImage,
     leader: BrokerId,
     cause: Unclean,
 ) -> Result<Vec<MetadataRecord>, ControllerError> {
-    // The move would count as complete, and delete the records that the leader lacks.
-    if !p.is_candidate(leader) && p.removing().any(|id| p.is_candidate(id)) {
-        let kept = kept_replicas(&p);
-        p.replicas.retain(|id| kept.contains(id) || *id == leader);
-        p.reassignment = None;
-    }
-
+    let p = without_lossy_move(p, leader);
     let unclean =
         unclean_election(image, (topic, number, current), cause).filter(|_| !current.is_candidate(leader));
     let next =
@@ -189,7 +211,8 @@ fn give_up_one<'a>(
         );
         reject(ResponseError::ElectionNotNeeded, why)
     };
-    if let Some(other) = p.isr.iter().chain(&p.elr).copied().find(|id| is_awaited(id) && p.is_eligible(*id)) {
+    let has_all = |id: &BrokerId| is_awaited(id) && p.has_flushed_all_acknowledged(*id);
+    if let Some(other) = p.isr.iter().chain(&p.elr).copied().find(has_all) {
         return refuse(other, "has all records of the partition");
     }
 

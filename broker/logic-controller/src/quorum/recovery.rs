@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use chronik_base_protocol::ids::{BrokerEpoch, BrokerId, DiskUuid, Offset, ProducerId, TopicIdPartition};
 use chronik_logic_data::metadata::image::{NO_LEADER, PartitionImage};
 use chronik_logic_data::metadata::tier::TierOwner;
-use chronik_logic_data::metadata::{AckRule, EarlyAcks, MetadataImage, MetadataRecord};
+use chronik_logic_data::metadata::{AckRule, Crashes, EarlyAcks, MetadataImage, MetadataRecord};
 use kafka_protocol::error::ResponseError;
 
 use crate::replicas::all_partitions;
@@ -198,6 +198,7 @@ fn carry_over(
             isr,
             elr,
             early_acks,
+            crashes,
             leader,
             leader_epoch,
             partition_epoch,
@@ -215,6 +216,7 @@ fn carry_over(
             elr.clone_from(&chosen.eligible);
             *leader = NO_LEADER;
             *early_acks = EarlyAcks::default();
+            *crashes = Crashes::default();
             leader_epoch.0 = leader_epoch.0.saturating_add(SKIPPED_EPOCHS);
             partition_epoch.0 = partition_epoch.0.saturating_add(SKIPPED_EPOCHS);
         }
@@ -232,6 +234,7 @@ mod tests {
     use crate::Registration;
     use crate::testing::{
         broker_ids, brokers, in_sync, partition, registered, registration, replicated, stopped,
+        with_equal_logs_compared,
     };
 
     #[test]
@@ -253,7 +256,7 @@ mod tests {
             assert!(recovery.image.is_retired(registration(1).disk_uuid));
             let started =
                 logs.iter().fold(recovery.image, |image, (id, _)| registered(&image, &registration(*id)));
-            assert_eq!(partition(&started).isr, broker_ids(&[leader]), "{logs:?}");
+            assert_eq!(partition(&with_equal_logs_compared(&started)).isr, broker_ids(&[leader]), "{logs:?}");
         }
     }
 

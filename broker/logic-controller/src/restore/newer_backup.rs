@@ -7,7 +7,9 @@ use std::collections::BTreeSet;
 use chronik_base_protocol::ids::{BrokerId, LeaderEpoch, PartitionEpoch, TopicId};
 use chronik_logic_data::metadata::config::tier::{ALL_TOPICS, decides_retention};
 use chronik_logic_data::metadata::image::NO_LEADER;
-use chronik_logic_data::metadata::{ConfigResource, EarlyAcks, MetadataImage, MetadataRecord, TopicImage};
+use chronik_logic_data::metadata::{
+    ConfigResource, Crashes, EarlyAcks, MetadataImage, MetadataRecord, TopicImage,
+};
 
 use super::moved;
 use crate::quorum::recovery::SKIPPED_EPOCHS;
@@ -121,6 +123,7 @@ fn missing_partitions(image: &MetadataImage, topic: &TopicImage, host: BrokerId)
             isr: Vec::new(),
             elr: vec![host],
             early_acks: EarlyAcks::default(),
+            crashes: Crashes::default(),
             leader: NO_LEADER,
             leader_epoch: LeaderEpoch(p.leader_epoch.0.saturating_add(SKIPPED_EPOCHS)),
             partition_epoch: PartitionEpoch(p.partition_epoch.0.saturating_add(SKIPPED_EPOCHS)),

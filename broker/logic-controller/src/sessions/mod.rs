@@ -702,7 +702,17 @@ fn replace_leader(
                 if others.len() >= topic.min_in_sync(p) { with_isr(topic, p, others) } else { p.clone() };
             Some(PartitionImage { leader, ..next })
         }
-        None => first(&p.elr).map(|leader| PartitionImage { leader, ..with_isr(topic, p, vec![leader]) }),
+        None => {
+            let has_records = |id: &BrokerId| p.has_flushed_all_acknowledged(*id) && is_suitable(*id);
+            let leader = first(&p.elr).or_else(|| p.elr.iter().copied().find(has_records))?;
+            let mut next = PartitionImage { leader, ..with_isr(topic, p, vec![leader]) };
+            if !p.is_eligible(leader) {
+                // The new leader has crashed and could not catch up since. The old leader cannot take part in a comparison
+                // either, so all others keep what the new leader may lack. The end of its log is not known here.
+                next.crashes.note_uncompared(p.replicas.iter().copied(), 0);
+            }
+            Some(next)
+        }
     }
 }
 

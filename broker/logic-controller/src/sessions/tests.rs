@@ -3,7 +3,7 @@ use proptest::prelude::*;
 
 use super::super::testing::{
     apply, apply_with_changes, brokers, cluster, founded_at, in_sync, registered, registration, replicated,
-    shown, topic, try_in_sync, with_topics,
+    shown, topic, try_in_sync, with_equal_logs_compared, with_topics,
 };
 use super::super::{IsrChange, NewTopic, change_isrs, register_broker};
 use super::*;
@@ -346,7 +346,7 @@ fn brokers_do_not_leave_their_partitions_to_one_that_does_not_come_back() {
         beat(&mut sessions, &image, id, Phase::Serving, now_ms);
     }
     let image = settle(&mut sessions, image, now_ms);
-    assert_eq!(leaders(&image), [1]);
+    assert_eq!(leaders(&with_equal_logs_compared(&image)), [1]);
 }
 
 /// The brokers ask to register in this order, until all are accepted. The others stay off, and refuse connections.
@@ -376,7 +376,7 @@ fn start_after_power_failure(mut image: MetadataImage, requests: &[Registration]
     for request in requests {
         beat(&mut sessions, &image, request.broker_id.0, Phase::Serving, now_ms);
     }
-    settle(&mut sessions, image, now_ms)
+    with_equal_logs_compared(&settle(&mut sessions, image, now_ms))
 }
 
 #[test]
@@ -510,6 +510,7 @@ fn only_partitions_that_changed_are_looked_at() {
         isr: None,
         elr: None,
         early_acks: None,
+        crashes: None,
         leader: Some(NO_LEADER),
         leader_epoch: chronik_base_protocol::ids::LeaderEpoch(p.leader_epoch.0 + 1),
         partition_epoch: chronik_base_protocol::ids::PartitionEpoch(p.partition_epoch.0 + 1),
@@ -656,7 +657,7 @@ proptest! {
         for id in 1..=3 {
             beat(&mut sessions, &image, id, Phase::Serving, now_ms);
         }
-        image = join_all(&settle(&mut sessions, image, now_ms));
+        image = join_all(&with_equal_logs_compared(&settle(&mut sessions, image, now_ms)));
         for topic in image.topics() {
             let p = &topic.partitions[0];
             prop_assert_eq!((p.isr.len(), p.leader != NO_LEADER), (p.replicas.len(), true));

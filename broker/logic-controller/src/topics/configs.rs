@@ -6,8 +6,8 @@ use chronik_base_protocol::config_op::{AlterOp, ConfigOp};
 use chronik_base_protocol::ids::BrokerId;
 use chronik_logic_data::balance::{self, LEADER_RACKS};
 use chronik_logic_data::feature_level::{
-    BALANCE_LEVEL, CLIENT_METRICS_LEVEL, EARLY_ACKS_LEVEL, MAINTENANCE_LEVEL, SAFE_DEFAULTS_LEVEL,
-    SHARE_GROUPS_LEVEL, STREAMS_GROUPS_LEVEL, WEIGHTS_LEVEL,
+    BALANCE_LEVEL, CLIENT_METRICS_LEVEL, COMPARISON_LEVEL, EARLY_ACKS_LEVEL, MAINTENANCE_LEVEL,
+    SAFE_DEFAULTS_LEVEL, SHARE_GROUPS_LEVEL, STREAMS_GROUPS_LEVEL, WEIGHTS_LEVEL,
 };
 use chronik_logic_data::metadata::config::client_metrics::{self, SubscriptionError};
 use chronik_logic_data::metadata::config::tls::TlsKey;
@@ -532,6 +532,9 @@ fn check_broker(
     wal_profiles::check_exists(image, name, &value)?;
     if name.starts_with("group.streams.") {
         require_level(image, STREAMS_GROUPS_LEVEL, "A setting of streams groups")?;
+    }
+    if name == "chronik.election.wait.ms" {
+        require_level(image, COMPARISON_LEVEL, "The wait for crashed replicas")?;
     }
 
     // One setting is only for the whole cluster, and one only for single brokers.

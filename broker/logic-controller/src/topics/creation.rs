@@ -196,6 +196,7 @@ impl NewPartition {
             isr: self.isr,
             elr: Vec::new(),
             early_acks: Default::default(),
+            crashes: Default::default(),
             leader_epoch,
             partition_epoch: PartitionEpoch(0),
         }

@@ -197,6 +197,10 @@ pub(crate) fn completed(
         // The replicas that stay may not have flushed what was acknowledged. The leader reports when they have.
         return None;
     }
+    if !is_same_set && p.awaits_comparison() {
+        // A replica that is to be removed may have the longest log.
+        return None;
+    }
 
     let kept = |ids: &[BrokerId]| target.iter().copied().filter(|id| ids.contains(id)).collect::<Vec<_>>();
     let mut next = PartitionImage {

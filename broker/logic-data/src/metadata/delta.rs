@@ -489,6 +489,7 @@ impl MetadataDelta<'_> {
             isr,
             elr,
             early_acks,
+            crashes,
             leader,
             leader_epoch,
             partition_epoch,
@@ -503,6 +504,7 @@ impl MetadataDelta<'_> {
             isr: isr.clone(),
             elr: elr.clone(),
             early_acks: early_acks.clone(),
+            crashes: crashes.clone(),
             leader: *leader,
             last_leader: None,
             leader_epoch: *leader_epoch,
@@ -535,6 +537,7 @@ impl MetadataDelta<'_> {
             isr,
             elr,
             early_acks,
+            crashes,
             leader,
             leader_epoch,
             partition_epoch,
@@ -576,6 +579,9 @@ impl MetadataDelta<'_> {
             }
             if let Some(early_acks) = early_acks {
                 p.early_acks.clone_from(early_acks);
+            }
+            if let Some(crashes) = crashes {
+                p.crashes.clone_from(crashes);
             }
             if let Some(leader) = new_leader {
                 p.last_leader = (keeps_last_leader && leader == NO_LEADER).then_some(p.leader);

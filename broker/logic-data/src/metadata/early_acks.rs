@@ -7,10 +7,9 @@ use chronik_base_protocol::ids::BrokerId;
 use serde::{Deserialize, Serialize};
 
 use super::config::TopicConfig;
-use super::image::{NO_LEADER, PartitionImage};
+use super::image::PartitionImage;
 use crate::flow::profile::AckMode;
 use crate::internal_topics::INTERNAL_TOPICS;
-use crate::simulated_bug;
 
 /// Which replicas have flushed a record when `acks=all` is answered. All in-sync replicas have received it. A greater
 /// rule guarantees less.
@@ -81,28 +80,5 @@ impl PartitionImage {
     /// More than half of the replicas, without those that a reassignment is adding.
     pub fn majority(&self) -> usize {
         self.original().len() / 2 + 1
-    }
-
-    /// Whether this [candidate](Self::is_candidate) also has all records that were acknowledged early.
-    pub fn is_eligible(&self, id: BrokerId) -> bool {
-        self.is_candidate(id) && self.early_acks.former.get(&id).is_none_or(|kept| *kept == Kept::Everything)
-    }
-
-    /// Whether the partition can get a leader by a comparison of logs.
-    pub fn awaits_comparison(&self) -> bool {
-        self.leader == NO_LEADER && self.elr.iter().any(|id| !self.is_eligible(*id))
-    }
-
-    /// Whether the longest log of these replicas has all acknowledged records that are left.
-    pub fn are_enough_to_compare(&self, is_among: impl Fn(BrokerId) -> bool) -> bool {
-        let former = || self.early_acks.former_with_records();
-        let mut needed = match self.early_acks.rule {
-            // One more than the number of replicas that may lack a record.
-            AckRule::Quorum => (self.early_acks.former.len() + 1).saturating_sub(self.majority()),
-            AckRule::Durable | AckRule::Replicated => usize::MAX,
-        };
-        simulated_bug!(FirstLogLeads => needed = 1);
-        former().filter(|id| is_among(*id)).count() >= needed.min(former().count())
-            && self.elr.iter().any(|id| is_among(*id))
     }
 }

@@ -13,6 +13,7 @@ use rpds::RedBlackTreeMapSync;
 
 use super::batch::Unfinished;
 use super::config::{CORDONED, LocalConfig, TopicConfig};
+use super::crashes::Crashes;
 use super::delta::MetadataDelta;
 use super::early_acks::{AckRule, EarlyAcks};
 use super::link::{LinkedTopic, LinksImage};
@@ -84,6 +85,7 @@ pub struct PartitionImage {
     /// Eligible leader replicas (KIP-966).
     pub elr: Vec<BrokerId>,
     pub early_acks: EarlyAcks,
+    pub crashes: Crashes,
     /// [`NO_LEADER`] if no replica can lead.
     pub leader: BrokerId,
     /// While there is no leader: the [last leader](MetadataRecord::LastLeader).
@@ -605,6 +607,7 @@ impl MetadataImage {
                     isr: p.isr.clone(),
                     elr: p.elr.clone(),
                     early_acks: p.early_acks.clone(),
+                    crashes: p.crashes.clone(),
                     leader: p.leader,
                     leader_epoch: p.leader_epoch,
                     partition_epoch: p.partition_epoch,

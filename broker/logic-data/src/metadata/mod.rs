@@ -6,6 +6,7 @@
 
 pub mod batch;
 pub mod config;
+mod crashes;
 pub mod delta;
 mod early_acks;
 pub mod image;
@@ -17,6 +18,7 @@ pub mod tier;
 
 pub use batch::{Applied, batches};
 pub use config::{LocalConfig, TopicConfig};
+pub use crashes::Crashes;
 pub use delta::{Changes, MetadataDelta};
 pub use early_acks::{AckRule, EarlyAcks, Kept};
 pub use image::{BrokerRegistration, MetadataImage, PartitionImage, TopicImage};

@@ -13,9 +13,9 @@ use chronik_base_protocol::ids::{
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-use super::EarlyAcks;
 use super::link::{Copied, Link, LinkedTopic};
 use super::tier::{DeletedTopic, Restore, TierOwner};
+use super::{Crashes, EarlyAcks};
 use crate::feature_level::FEATURE_LEVEL;
 use crate::flow::profile::WalProfile;
 use crate::security::acl::Acl;
@@ -298,6 +298,8 @@ pub enum MetadataRecord {
         elr: Vec<BrokerId>,
         #[serde(default, skip_serializing_if = "EarlyAcks::is_none")]
         early_acks: EarlyAcks,
+        #[serde(default, skip_serializing_if = "Crashes::is_empty")]
+        crashes: Crashes,
         leader: BrokerId,
         leader_epoch: LeaderEpoch,
         partition_epoch: PartitionEpoch,
@@ -317,6 +319,8 @@ pub enum MetadataRecord {
         elr: Option<Vec<BrokerId>>,
         #[serde(default, skip_serializing_if = "Option::is_none")]
         early_acks: Option<EarlyAcks>,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        crashes: Option<Crashes>,
         #[serde(default, skip_serializing_if = "Option::is_none")]
         leader: Option<BrokerId>,
         /// The epoch after the change: never smaller than before, and greater when the leader changes

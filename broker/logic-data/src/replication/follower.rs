@@ -34,7 +34,9 @@ pub struct Follower {
     /// Whether this replica is in the ISR or the ELR.
     is_candidate: bool,
     unclean_epoch: Option<LeaderEpoch>,
-    /// The records from this offset on are saved elsewhere, so they may be removed after an unclean election.
+    /// Whether this replica is [uncompared](crate::metadata::Crashes::uncompared).
+    is_uncompared: bool,
+    /// The records from this offset on are saved elsewhere, so they may be removed although they may have been acknowledged.
     pub saved_from: Option<Offset>,
     /// [`Fetch::is_full`]
     pub is_full: bool,
@@ -65,6 +67,11 @@ pub enum FollowError {
         "after an unclean election, the leader lacks the offsets {end} to {last}, which may have been acknowledged"
     )]
     UncleanElection { end: Offset, last: Offset },
+    /// The replica sets the records aside, and then follows without an administrator.
+    #[error(
+        "the leader was elected without a comparison with this replica, and lacks the offsets from {end} on"
+    )]
+    Uncompared { end: Offset },
     #[error("cannot read the producer state and leader epochs that the leader has sent: {0}")]
     State(#[from] SnapshotError),
 }
@@ -77,6 +84,7 @@ impl Follower {
             truncating_to: None,
             is_candidate: partition.is_candidate(id),
             unclean_epoch: partition.unclean_epoch,
+            is_uncompared: partition.crashes.uncompared.contains_key(&id),
             saved_from: None,
             is_full: false,
         }
@@ -85,6 +93,7 @@ impl Follower {
     /// The controller has changed the partition within the same leader epoch.
     pub fn decided(&mut self, id: BrokerId, partition: &PartitionImage) {
         self.is_candidate = partition.is_candidate(id);
+        self.is_uncompared = partition.crashes.uncompared.contains_key(&id);
     }
 
     pub fn epoch(&self) -> LeaderEpoch {
@@ -205,6 +214,9 @@ impl Follower {
         let is_saved = self.saved_from.is_some_and(|saved_from| saved_from <= end);
         if end <= last && !is_saved && log.leader_epochs().epoch_for(end) < self.unclean_epoch {
             return Err(FollowError::UncleanElection { end, last });
+        }
+        if end <= last && !is_saved && self.is_uncompared {
+            return Err(FollowError::Uncompared { end });
         }
         if end < high_watermark {
             return Err(FollowError::LostRecords { end, high_watermark });

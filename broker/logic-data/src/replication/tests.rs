@@ -25,6 +25,7 @@ fn image(leader_epoch: i32, partition_epoch: i32, isr: &[i32]) -> PartitionImage
         isr: isr.iter().copied().map(BrokerId).collect(),
         elr: Vec::new(),
         early_acks: Default::default(),
+        crashes: Default::default(),
         leader: BrokerId(1),
         leader_epoch: LeaderEpoch(leader_epoch),
         partition_epoch: PartitionEpoch(partition_epoch),

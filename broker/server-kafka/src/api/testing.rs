@@ -174,6 +174,7 @@ impl Fixture {
                 isr: Some(replicas.clone()),
                 elr: None,
                 early_acks: None,
+                crashes: None,
                 leader: Some(replicas[0]),
                 leader_epoch: LeaderEpoch(p.leader_epoch.0 + 1),
                 partition_epoch: PartitionEpoch(p.partition_epoch.0 + 1),

@@ -193,6 +193,7 @@ async fn nothing_is_written_that_replicas_are_missing_for() {
                 isr: None,
                 elr: None,
                 early_acks: None,
+                crashes: None,
                 leader: None,
                 leader_epoch: p.leader_epoch,
                 partition_epoch: PartitionEpoch(p.partition_epoch.0 + 1),

@@ -51,7 +51,7 @@ impl LogManager {
         reports
     }
 
-    /// Asks the coordinators for the partitions that are led here after an accepted loss. Runs until it is aborted.
+    /// Asks the coordinators for the partitions that are led here after an unclean election. Runs until it is aborted.
     pub async fn inquire(self: Arc<Self>, coordinators: Arc<dyn Coordinators>) {
         loop {
             self.queues.inquiries.any().await;

@@ -1,12 +1,15 @@
 use chronik_base_protocol::config_op::{AlterOp, ConfigOp};
 use chronik_base_protocol::ids::{BrokerEpoch, DiskUuid, Uuid};
 use chronik_logic_data::log::EpochStart;
+use chronik_logic_data::metadata::config::UNCLEAN_ELECTION;
 use chronik_logic_data::metadata::image::NO_LEADER;
 use chronik_logic_data::metadata::{AckRule, ConfigResource};
 
 use super::*;
-use crate::testing::*;
-use crate::{AckChange, Intent, IsrChange, Registration, change_isrs, give_up, incremental_alter_configs};
+use crate::testing::{settled as settled_image, *};
+use crate::{
+    AckChange, Intent, IsrChange, Registration, change_isrs, fence_broker, give_up, incremental_alter_configs,
+};
 
 fn id_of(image: &MetadataImage) -> TopicIdPartition {
     TopicIdPartition { topic_id: image.topic("t").unwrap().id, partition: 0 }
@@ -52,26 +55,146 @@ fn reports(image: &MetadataImage, logs: &[Log<'_>]) -> Vec<LogReport> {
         log_start: 0,
         end: *end,
         epochs: epochs.iter().map(start).collect(),
+        committed: 0,
+        is_damaged: false,
     };
     logs.iter().map(report).collect()
 }
 
-fn compared(image: &MetadataImage, reports: Vec<LogReport>) -> Option<i32> {
+fn after_comparison(image: &MetadataImage, reports: Vec<LogReport>) -> MetadataImage {
     let comparison =
         Comparison { partition: id_of(image), leader_epoch: partition(image).leader_epoch, reports };
-    let after = apply(image, &elect_longest(image, &[comparison]).0);
-    Some(partition(&after).leader).filter(|leader| *leader != NO_LEADER).map(|leader| leader.0)
+    apply(image, &elect_longest(image, &[comparison]).0)
+}
+
+fn compared(image: &MetadataImage, reports: Vec<LogReport>) -> Option<i32> {
+    let leader = partition(&after_comparison(image, reports)).leader;
+    (leader != NO_LEADER).then_some(leader.0)
+}
+
+/// The reports of logs with these ends, all of one epoch.
+fn ending_at(image: &MetadataImage, ends: &[(i32, Offset)]) -> Vec<LogReport> {
+    let logs: Vec<Log<'_>> = ends.iter().map(|(id, end)| (*id, *end, &[(0, 0)][..])).collect();
+    reports(image, &logs)
 }
 
 /// The leader after a comparison of logs with these ends, all of one epoch.
 fn leader_of(image: &MetadataImage, ends: &[(i32, Offset)]) -> Option<i32> {
-    let logs: Vec<Log<'_>> = ends.iter().map(|(id, end)| (*id, *end, &[(0, 0)][..])).collect();
-    compared(image, reports(image, &logs))
+    compared(image, ending_at(image, ends))
+}
+
+/// All three replicas have left the ISR together, and these have come back after a crash.
+fn after_power_failure(returned: &[i32]) -> MetadataImage {
+    let image = three(AckRule::Durable);
+    let all = broker_ids(&[1, 2, 3]);
+    let fenced = all.iter().fold(image, |image, id| {
+        apply(&image, &fence_broker(&image, *id, epoch_of(&image, *id), &all).unwrap().0)
+    });
+    crashed(&fenced, returned)
+}
+
+#[test]
+fn a_short_log_does_not_lead_after_all_replicas_have_crashed() {
+    let image = after_power_failure(&[1, 2, 3]);
+    assert_eq!(partition(&settled_image(&image)).leader, NO_LEADER);
+    let after = after_comparison(&image, ending_at(&image, &[(1, 1), (2, 2), (3, 2)]));
+    assert_eq!(shown(&after), "on 123, in sync 2, led by 2");
+    assert_eq!((partition(&after).unclean_epoch, partition(&after).crashes.uncompared.len()), (None, 0));
+    assert!(partition(&in_sync(&after, &[1, 2, 3])).crashes.is_empty());
+}
+
+#[test]
+fn candidates_and_running_replicas_are_awaited() {
+    let awaited =
+        |image: &MetadataImage, ends| awaited_replicas(image, partition(image), &ending_at(image, ends));
+    assert_eq!(awaited(&after_power_failure(&[1, 2]), &[(1, 5)]), broker_ids(&[2, 3]));
+
+    let sole = crashed(&in_sync(&replicated(&brokers(3), "t", &[1, 2, 3], 1), &[1]), &[1]);
+    assert_eq!(awaited(&stopped(&sole, 3), &[(1, 5)]), broker_ids(&[2]));
+    assert_eq!(leader_of(&sole, &[(1, 5), (2, 6)]), Some(2), "it continues the candidate's log");
+    assert_eq!(leader_of(&sole, &[(2, 6), (3, 6)]), None, "neither is known to have all committed records");
+}
+
+#[test]
+fn a_replica_that_misses_the_comparison_is_marked_until_it_is_in_sync() {
+    let image = after_power_failure(&[1, 2]);
+    let after = after_comparison(&image, ending_at(&image, &[(1, 5), (2, 4)]));
+    assert_eq!(partition(&after).unclean_epoch, None);
+
+    let back = in_sync(&crashed(&settled_image(&after), &[3]), &[1, 2]);
+    assert_eq!(partition(&back).crashes.uncompared, [(BrokerId(3), 5)].into());
+    assert!(partition(&in_sync(&back, &[1, 2, 3])).crashes.is_empty());
+}
+
+#[test]
+fn a_replica_that_lacks_committed_records_does_not_stay_eligible() {
+    let image = after_power_failure(&[1, 2, 3]);
+    let mut logs = ending_at(&image, &[(1, 3), (2, 9), (3, 8)]);
+    logs[1].committed = 7;
+    assert_eq!(partition(&after_comparison(&image, logs)).elr, broker_ids(&[3]));
+}
+
+#[test]
+fn a_damaged_log_leads_only_as_the_last_candidate() {
+    let image = after_power_failure(&[1, 2, 3]);
+    let mut logs = ending_at(&image, &[(1, 9), (2, 8)]);
+    logs[0].is_damaged = true;
+    assert_eq!(compared(&image, logs), Some(2));
+
+    let sole = crashed(&in_sync(&replicated(&brokers(2), "t", &[1, 2], 1), &[1]), &[1]);
+    let mut logs = ending_at(&sole, &[(1, 9), (2, 8)]);
+    logs[0].is_damaged = true;
+    assert_eq!(compared(&sole, logs), Some(1));
+}
+
+#[test]
+fn the_only_replica_leads_at_once_after_a_crash() {
+    let image = crashed(&replicated(&brokers(3), "t", &[1], 1), &[1]);
+    assert_eq!(shown(&image), "on 1, in sync 1, led by 1");
+}
+
+#[test]
+fn no_replica_is_removed_before_the_comparison() {
+    let image = reassigned(&after_power_failure(&[1, 2, 3]), &[1, 2]);
+    assert_eq!(leader_of(&settled_image(&image), &[(1, 1), (2, 1), (3, 2)]), Some(3));
+}
+
+#[test]
+fn giving_up_during_the_wait_is_no_unclean_election() {
+    let image = after_power_failure(&[1, 2]);
+    for lost in [None, Some(BrokerId(3))] {
+        assert_eq!(give_up(&image, &[id_of(&image)], lost), (Vec::new(), vec![Ok(())]));
+    }
+}
+
+#[test]
+fn an_unclean_election_takes_the_best_log_of_the_running_replicas() {
+    let offline = stopped(&in_sync(&replicated(&brokers(3), "t", &[1, 2, 3], 1), &[1]), 1);
+    let enabled = with_setting(&offline, ConfigResource::BrokerDefault, UNCLEAN_ELECTION, "true");
+    for image in [apply(&offline, &give_up(&offline, &[id_of(&offline)], None).0), settled_image(&enabled)] {
+        assert!(partition(&image).unclean_epoch.is_some());
+        assert!(
+            awaited_replicas(&image, partition(&image), &ending_at(&image, &[(2, 4), (3, 6)])).is_empty()
+        );
+        assert_eq!(leader_of(&image, &[(2, 4), (3, 6)]), Some(3));
+
+        // Broker 2 is a deposed leader, whose last records were never committed.
+        let mut logs = reports(&image, &[(2, 9, &[(0, 0)]), (3, 6, &[(0, 0), (1, 4)])]);
+        (logs[0].committed, logs[1].committed) = (4, 6);
+        assert_eq!(compared(&image, logs), Some(3));
+    }
+}
+
+#[test]
+fn below_the_feature_level_a_crash_stores_nothing_new() {
+    let old = founded_at(COMPARISON_LEVEL - 1, &[(1, None), (2, None), (3, None)]);
+    let image = crashed(&replicated(&old, "t", &[1, 2, 3], 2), &[1, 2, 3]);
+    assert_eq!(shown(&image), "on 123, in sync 2, led by 2");
+    assert!(partition(&image).crashes.is_empty());
 }
 
 #[test]
 fn after_a_power_failure_the_longest_of_enough_logs_leads() {
-    assert_eq!(shown(&crashed(&three(AckRule::Durable), &[1, 2, 3])), "on 123, in sync 2, led by 2");
     let quorum = crashed(&three(AckRule::Quorum), &[1, 2, 3]);
     assert_eq!(partition(&quorum).leader, NO_LEADER);
     assert_eq!(leader_of(&quorum, &[(3, 9)]), None);
@@ -100,7 +223,7 @@ fn a_replica_counts_until_those_that_remain_have_flushed() {
     let left = in_sync(&three(AckRule::Quorum), &[1, 2]);
     assert_eq!(leader_of(&crashed(&left, &[1, 2]), &[(1, 5)]), None);
     let flushed = settled(&left, AckRule::Quorum, true);
-    assert_eq!(leader_of(&crashed(&flushed, &[1, 2]), &[(1, 5), (3, 9)]), Some(1));
+    assert_eq!(leader_of(&crashed(&flushed, &[1, 2]), &[(1, 5)]), Some(1));
 }
 
 #[test]

@@ -411,7 +411,7 @@ pub const TOPIC_SETTINGS: [TopicSetting; 42] = [
 ];
 
 /// Every broker setting that is resolved from the metadata, by name.
-pub const BROKER_SETTINGS: [BrokerSetting; 143] = [
+pub const BROKER_SETTINGS: [BrokerSetting; 144] = [
     BrokerSetting {
         name: "auto.create.topics.enable",
         kind: ConfigKind::Boolean,
@@ -465,6 +465,16 @@ pub const BROKER_SETTINGS: [BrokerSetting; 143] = [
         doc: "How long compaction waits for a replica that has not yet received a tombstone or a transaction marker, \
               in milliseconds, in addition to delete.retention.ms. If compaction removes such a record before the \
               replica has it, the replica copies the partition from the leader again.",
+    },
+    BrokerSetting {
+        name: "chronik.election.wait.ms",
+        kind: ConfigKind::Long,
+        default: "15000",
+        update: Update::Dynamic,
+        check: Check::Number { min: 0, max: 86_400_000 },
+        doc: "How long a partition whose in-sync replicas have all crashed waits for the rest of them after the first \
+              one is back, in milliseconds. The replica with the longest log then leads. A replica that returns later \
+              sets aside the records that the leader lacks.",
     },
     BrokerSetting {
         name: "chronik.group.memory.bytes",

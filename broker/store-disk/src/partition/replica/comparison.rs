@@ -1,6 +1,10 @@
 //! A replica's part in an election by the longest log (`logic-controller/partitions/comparison`).
 
+use std::sync::atomic::Ordering;
+
 use chronik_base_protocol::ids::{BrokerEpoch, LeaderEpoch, Offset};
+use chronik_logic_data::feature_level::COMPARISON_LEVEL;
+use chronik_logic_data::log::Closed;
 use chronik_logic_data::metadata::image::NO_LEADER;
 use chronik_logic_data::reports::LogReport;
 
@@ -28,13 +32,19 @@ impl Comparison<'_> {
         self.partition.assignment().as_ref().is_some_and(|assignment| assignment.image.awaits_comparison())
     }
 
-    /// `None` unless this broker knows that the partition has no leader in `epoch`, and its log is complete and flushed.
+    /// `None` until this broker knows that the partition has no leader in `epoch`, and has flushed its log.
     pub fn log_report(self, broker_epoch: BrokerEpoch, epoch: LeaderEpoch) -> Option<LogReport> {
         let assignment = self.partition.assignment();
         let assignment = assignment.as_ref()?;
         let state = self.partition.state();
-        is_final(assignment, &state, epoch)
-            .then(|| LogReport::of((assignment.queues.me, broker_epoch), &state.log))
+        let report = || LogReport::of((assignment.queues.me, broker_epoch), &state.log);
+
+        // A damaged replica says so, or the others would wait for it. Below the feature level, they would take it for intact.
+        let is_damaged = state.log.is_incomplete() || matches!(state.closed(), Some(Closed::Fenced(_)));
+        if is_damaged && assignment.queues.feature_level.load(Ordering::Relaxed) >= COMPARISON_LEVEL {
+            return Some(LogReport { is_damaged, ..report() });
+        }
+        is_final(assignment, &state, epoch).then(report)
     }
 
     /// Advances the log start offset to that of the replicas that were compared in `epoch`. They knew the deletion to

@@ -271,7 +271,9 @@ impl Following<'_> {
                 }
                 Ok(if has_records { Appended::Records } else { Appended::NothingToWaitFor })
             }
-            Err(FollowError::UncleanElection { end, .. }) if self.may_set_aside(queues, image) => {
+            Err(why @ (FollowError::UncleanElection { end, .. } | FollowError::Uncompared { end }))
+                if self.may_set_aside(why, queues, image) =>
+            {
                 let common_end = Follower::common_end(&answer.found, end, &state.log);
                 assignment.begin_set_aside(partition.id, end, common_end);
                 Ok(Appended::Mismatch)
@@ -288,8 +290,11 @@ impl Following<'_> {
         }
     }
 
-    /// Whether records that an unclean election has lost may be removed without an administrator, once they are saved.
-    fn may_set_aside(self, queues: &ReplicaQueues, image: &PartitionImage) -> bool {
+    /// Whether the records that the leader lacks may be removed without an administrator, once they are saved.
+    fn may_set_aside(self, why: FollowError, queues: &ReplicaQueues, image: &PartitionImage) -> bool {
+        if matches!(why, FollowError::Uncompared { .. }) {
+            return true;
+        }
         let is_allowed = self.partition.settings().topic.unclean_election || image.is_loss_accepted;
         is_allowed && queues.feature_level.load(Ordering::Relaxed) >= SAFE_DEFAULTS_LEVEL
     }

@@ -1,11 +1,13 @@
-//! A replica that leads after a loss was accepted may lack the markers of its open transactions. It asks their coordinators
+//! A replica that leads after an unclean election or an accepted loss may lack the markers of its open transactions. It asks their coordinators
 //! before it accepts any record, since a later marker of the same producer would decide them wrongly (ADR 0021).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use chronik_base_protocol::record_batch::EndMarker;
 use chronik_base_threads::BoxFuture;
+use chronik_logic_data::feature_level::LOSSES_LEVEL;
 use chronik_logic_data::log::{Hidden, NotAborted, Transactor};
 
 use super::Assignment;
@@ -33,8 +35,9 @@ impl Assignment {
     pub(super) fn to_inquire(&self, state: &State) -> Vec<Transactor> {
         let is_elected =
             self.image.leader == self.queues.me && state.log.leading() != Some(self.image.leader_epoch);
-        let accepted_in = self.image.unclean_epoch.filter(|_| is_elected && self.image.is_loss_accepted);
-        let open = accepted_in.map(|epoch| state.log.transactions_from_before(epoch)).unwrap_or_default();
+        let can_ask = self.queues.feature_level.load(Ordering::Relaxed) >= LOSSES_LEVEL;
+        let lost_in = self.image.unclean_epoch.filter(|_| is_elected && can_ask);
+        let open = lost_in.map(|epoch| state.log.transactions_from_before(epoch)).unwrap_or_default();
         let transactors = open.into_iter().map(|(abort, _)| (abort.producer_id, abort.producer_epoch));
         transactors.filter(|transactor| !self.answers.contains_key(transactor)).collect()
     }

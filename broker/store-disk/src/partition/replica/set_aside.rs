@@ -1,5 +1,6 @@
-//! With `unclean.leader.election.enable`, and after a loss was accepted, a replica that has records which its new leader lacks
-//! saves them in a file, and removes them without an administrator. A replica that is resynchronized because it is incomplete
+//! A replica that has records which its new leader lacks saves them in a file, and removes them without an administrator: with
+//! `unclean.leader.election.enable`, after a loss was accepted, and if it has missed the comparison of logs after a crash.
+//! A replica that is resynchronized because it is incomplete
 //! cannot tell which records these are, so after any unclean election it saves all intact ones. Nothing reads or removes these
 //! files.
 
@@ -103,7 +104,7 @@ async fn set_aside_divergent(partition: &Partition, found: Divergence) {
         Err(e) => {
             tracing::error!(
                 partition = partition.name(),
-                "after an unclean election, the records from offset {} on cannot be set aside: {e}. This replica keeps them, \
+                "the leader lacks the records from offset {} on, and they cannot be set aside: {e}. This replica keeps them, \
                  and retries. To discard them and resynchronize it from the leader, run `chronik cluster recopy`",
                 found.end
             );
@@ -138,8 +139,8 @@ fn log_saved(partition: &Partition, Saved { from, path, is_cut, has_markers }: &
     };
     tracing::warn!(
         partition = partition.name(),
-        "after an unclean election, the leader may lack records of this replica. The records from offset {from} on are \
-         saved in {}, and {outcome}{advice}",
+        "the leader may lack acknowledged records of this replica, because it was elected uncleanly, or after a crash \
+         while this replica was absent. The records from offset {from} on are saved in {}, and {outcome}{advice}",
         path.display()
     );
 }
@@ -152,7 +153,8 @@ async fn save(partition: &Partition, found: Divergence) -> io::Result<Saved> {
 
     // If the log cannot be cut, it is replaced, and more of it has to be saved.
     let this = partition.arc();
-    let is_cut = !survey.has_markers
+    // The state of transactions can be undone only for markers above the high watermark.
+    let is_cut = (!survey.has_markers || found.end >= partition.high_watermark())
         && !survey.is_damaged
         && spawn_blocking(move || prepare_cut(&this, found)).await?;
     let from = if is_cut { found.end } else { found.common_end };

@@ -78,6 +78,7 @@ fn follow(partition: &Partition) -> PartitionImage {
         isr: vec![LEADER],
         elr: Vec::new(),
         early_acks: Default::default(),
+        crashes: Default::default(),
         leader: LEADER,
         leader_epoch: LeaderEpoch(partition.state().log.epoch().0 + 1),
         partition_epoch: PartitionEpoch(9),
@@ -311,6 +312,36 @@ fn a_replica_with_unreadable_records_in_the_wal_is_resynchronized_before_that_is
     for is_incomplete in [false, true] {
         assert!(storage.checkpoint(true).unwrap_err().to_string().contains("write-ahead log cannot be read"));
         assert_eq!(partition.state().log.is_incomplete(), is_incomplete);
+    }
+}
+
+#[test]
+fn a_replica_that_has_missed_the_comparison_sets_aside_what_it_cuts() {
+    // The cut is above the replica's high watermark, or below it.
+    for high_watermark in [1, 3] {
+        let mut storage = TestStorage::new();
+        let id = storage.create_topic("t");
+        storage.set_commit_limit(id, high_watermark);
+        let partition = storage.partition(id).unwrap();
+        for value in ["a", "b", "c"] {
+            storage.append(&partition, &batch(0, LeaderEpoch(0), value)).unwrap();
+        }
+        storage.settle();
+        let own = partition.state().log.epoch();
+        let mut image = follow(&partition);
+        image.crashes.note_uncompared([BrokerId(1)], 1);
+        partition.replication().apply_assignment(&Arc::new(ReplicaQueues::new(BrokerId(1))), &image, 1);
+
+        while partition.state().log.log_end() > 1 {
+            let to = partition.follower().next_fetch(LEADER, FetchedBy::CatchingUp).unwrap();
+            let found = FetchResult::Diverges { epoch: own, end: 1 };
+            partition.follower().fetch_answered(Answer { to, found }).unwrap();
+            storage.runtime.block_on(set_aside_pending(&partition));
+            storage.settle();
+            storage.checkpoint(false).unwrap();
+        }
+        assert_eq!(values(&storage, &partition), ["a"]);
+        assert_eq!(set_aside_values(&partition), ["b", "c"]);
     }
 }
 

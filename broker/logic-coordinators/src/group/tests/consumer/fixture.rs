@@ -74,6 +74,7 @@ impl Fixture {
                 isr: vec![BrokerId(1)],
                 elr: Vec::new(),
                 early_acks: Default::default(),
+                crashes: Default::default(),
                 leader: BrokerId(1),
                 leader_epoch: LeaderEpoch(0),
                 partition_epoch: PartitionEpoch(0),
