@@ -206,7 +206,8 @@ fn kafka_flags_work(shell: &Shell) -> Result<()> {
 }
 
 fn only_printed_records_count_as_the_last(shell: &Shell, broker: &Server) -> Result<()> {
-    shell.output("topics create t --partitions 1", b"")?;
+    // The producer's timestamps are years old, so retention would delete its records during a slow run.
+    shell.output("topics create t --partitions 1 -c retention.ms=-1", b"")?;
     let mut producer = Producer::connect(broker, "tx")?;
     producer.init(60_000)?;
     for (values, commit) in [("a b", true), ("x", false), ("c", true), ("y", false)] {
