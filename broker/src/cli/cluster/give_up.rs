@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::io::Write;
+use std::time::Duration;
 
-use anyhow::{Result, ensure};
-use chronik_client::{Broker, Client, Partition};
+use anyhow::{Result, bail, ensure};
+use chronik_client::{Broker, Client, Partition, Position};
 use chronik_logic_data::internal_topics::{OFFSETS_TOPIC, SHARE_STATE_TOPIC, TRANSACTIONS_TOPIC};
 use chronik_server_admin::{GiveUpRequest, GiveUpResponse, PartitionName};
 use clap::{ArgGroup, Args};
@@ -14,6 +15,9 @@ use crate::cli::{Table, find_topic};
 
 /// The maximum number of partitions in one request, since the size of its body is limited.
 const PARTITIONS_MAX: usize = 200;
+
+/// How long the command waits for the partitions to be served. It is longer than the default of `chronik.election.wait.ms`.
+const SERVED_WITHIN: Duration = Duration::from_secs(30);
 
 /// The consequences of losing a partition of each internal topic.
 const INTERNAL_TOPIC_LOSSES: [(&str, &str); 3] = [
@@ -85,7 +89,23 @@ pub async fn run(mut client: Client, args: &GiveUpArgs, out: &mut impl Write) ->
         refused += give_up(&mut server, some, args, out).await?;
     }
     ensure!(refused == 0, "{refused} of {} partitions could not be given up", offline.len());
+    wait_until_served(&mut server.client, &offline).await?;
     Ok(writeln!(out, "The listed partitions have a leader again.")?)
+}
+
+/// Before a partition is served, its running replicas compare their logs, and the new leader asks the transaction coordinators.
+async fn wait_until_served(client: &mut Client, partitions: &[(&String, &Partition)]) -> Result<()> {
+    let names = || partitions.iter().map(|(topic, p)| ((*topic).clone(), p.index));
+    let served = client.list_offsets(names(), Position::Earliest, SERVED_WITHIN).await;
+    if let Some((topic, index)) = names().find(|name| !served.contains_key(name)) {
+        bail!(
+            "the loss is accepted, but {} of {} partitions are not served after {SERVED_WITHIN:?}, for example \
+             {topic}-{index}. The logs of their replicas' brokers say what they wait for",
+            partitions.len() - served.len(),
+            partitions.len()
+        );
+    }
+    Ok(())
 }
 
 fn print_losses(
