@@ -8,13 +8,13 @@ use crate::common::PROGRAM;
 use crate::common::cluster::{Cluster, eventually};
 use crate::logs::{now_ms, produce, read, topic};
 
-async fn append(cluster: &Cluster, name: &str, value: &str) -> Result<i64> {
+pub async fn append(cluster: &Cluster, name: &str, value: &str) -> Result<i64> {
     let record = [(now_ms(), &b"k"[..], Some(value.as_bytes()))];
     eventually(async || produce(&mut cluster.client().await?, name, &record).await).await
 }
 
 /// Waits until all partitions of the topic have exactly these replicas in sync.
-async fn in_sync(cluster: &Cluster, name: &str, expected: &[i32]) -> Result<()> {
+pub async fn in_sync(cluster: &Cluster, name: &str, expected: &[i32]) -> Result<()> {
     eventually(async || {
         for mut found in cluster.client().await?.topic(name).await?.partitions {
             found.isr.sort_unstable();
@@ -26,7 +26,12 @@ async fn in_sync(cluster: &Cluster, name: &str, expected: &[i32]) -> Result<()> 
 }
 
 /// Creates a topic on these brokers.
-async fn create(cluster: &Cluster, name: &str, replicas: &[i32], settings: &[(&str, &str)]) -> Result<()> {
+pub async fn create(
+    cluster: &Cluster,
+    name: &str,
+    replicas: &[i32],
+    settings: &[(&str, &str)],
+) -> Result<()> {
     let mut client = cluster.client().await?;
     topic(&mut client, name, settings).await?;
     client.reassign(&[Move { topic: name.into(), partition: 0, replicas: Some(replicas.into()) }]).await?;

@@ -7,6 +7,7 @@ mod clocks;
 mod cluster;
 mod common;
 mod consume_produce;
+mod crashes;
 mod defaults;
 mod descriptors;
 mod dev_cluster;
