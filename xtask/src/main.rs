@@ -27,7 +27,9 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::{Context, Result};
-use chronik_bench::{self as bench, coordinators, cost, endurance, figures, partitions, throughput};
+use chronik_bench::{
+    self as bench, coordinators, cost, endurance, figures, partitions, power_failure, throughput,
+};
 use chronik_clients::{self as clients, monitoring};
 #[cfg(test)]
 use chronik_deps as _;
@@ -78,6 +80,8 @@ enum Task {
     Balance(failover::Args),
     /// Measure three brokers with thousands of partitions of which few are written to, and the death of a broker.
     Partitions(partitions::Args),
+    /// Measure how long three brokers take to acknowledge records again after all of them were killed.
+    PowerFailure(power_failure::Args),
     /// Benchmark throughput in MB/s with Kafka's own tools, for Chronik and Kafka.
     Throughput(throughput::Args),
     /// Test the tier with a real S3 server and real clients, or measure it.
@@ -145,6 +149,7 @@ fn run(task: &Task) -> Result<()> {
         Task::Versions => versions::build_all(&root),
         Task::Balance(args) => args.run(&root, "lifecycle", vec![("--part", "balance".into())]),
         Task::Partitions(args) => partitions::run(&root, args),
+        Task::PowerFailure(args) => power_failure::run(&root, args),
         Task::Throughput(args) => throughput::run(&root, args),
         Task::Share(args) => clients::share::run(&root, args),
         Task::Tier(args) => clients::tier::run(&root, args),

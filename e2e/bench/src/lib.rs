@@ -19,6 +19,7 @@ mod life;
 mod load;
 pub mod partitions;
 mod perf_tools;
+pub mod power_failure;
 mod pressure;
 mod results;
 mod rounds;

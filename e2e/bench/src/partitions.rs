@@ -1,10 +1,10 @@
 //! `cargo xtask partitions`: three brokers with thousands of partitions of which few are written to. Idle partitions should
 //! cost next to nothing, so the same load runs in a cluster that has no others. Then brokers die.
 
+pub(super) mod topics;
+
 use std::fs;
-use std::io::Write;
 use std::path::Path;
-use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
@@ -12,6 +12,7 @@ use chronik_rig::server::{Server, chronik_cluster};
 use chronik_rig::workspace::{build_dist, target_dir};
 use serde::Serialize;
 
+use self::topics::{LOADED, Topics, until};
 use crate::Testbed;
 use crate::host::{Disk, machine, resident_mib};
 use crate::rows::median;
@@ -19,18 +20,10 @@ use crate::table::columns;
 use crate::used::Used;
 use chronik_rig::place::Place;
 
-/// The topic under load.
-const LOADED: &str = "loaded";
-/// The partitions of each other topic.
-const TOPIC_PARTITIONS: usize = 1_000;
 /// How long the brokers rest after a change, before they are measured.
 const REST: Duration = Duration::from_secs(5);
 /// Preferred leaders get their partitions back within this time.
 const BALANCED: Duration = Duration::from_secs(15);
-/// The time limit of everything that is waited for.
-const LIMIT: Duration = Duration::from_secs(120);
-/// How many different keys are sent, so that every partition gets some.
-const KEYS_PER_PARTITION: usize = 20;
 
 /// Options of `cargo xtask partitions`.
 #[derive(clap::Args)]
@@ -139,8 +132,8 @@ impl Plan {
     /// When a broker does not start, or something takes too long.
     pub fn measure(self, bed: &Testbed<'_>) -> Result<[Figures; 2]> {
         let measure = |partitions: usize| {
-            let figures =
-                Setup { plan: self, bed, partitions }.measure(&bed.dir.join(partitions.to_string()));
+            let topics = Topics { program: bed.program, partitions, loaded: self.loaded };
+            let figures = Setup { plan: self, bed, topics }.measure(&bed.dir.join(partitions.to_string()));
             figures.with_context(|| format!("{partitions} partitions; the logs are in {}", bed.dir.display()))
         };
         Ok([measure(self.loaded)?, measure(self.partitions)?])
@@ -150,23 +143,14 @@ impl Plan {
 struct Setup<'a> {
     plan: Plan,
     bed: &'a Testbed<'a>,
-    partitions: usize,
+    topics: Topics<'a>,
 }
 
 impl Setup<'_> {
     fn measure(&self, dir: &Path) -> Result<Figures> {
         let mut brokers = chronik_cluster(self.bed.program, dir, self.bed.settings, 3)?;
         let begun = Instant::now();
-        let mut left = self.partitions - self.plan.loaded;
-        for number in 0.. {
-            let partitions = left.min(TOPIC_PARTITIONS);
-            if partitions == 0 {
-                break;
-            }
-            self.create(&brokers, &format!("idle-{number}"), partitions)?;
-            left -= partitions;
-        }
-        self.create(&brokers, LOADED, self.plan.loaded)?;
+        self.topics.create(&brokers[0])?;
         let create_s = begun.elapsed().as_secs_f64();
         self.note(format_args!("created after {create_s:.1} s"));
         std::thread::sleep(REST);
@@ -187,7 +171,7 @@ impl Setup<'_> {
             deaths.push(self.kill(&mut brokers, of_controller)?);
             self.note(format_args!("{:?}", deaths.last()));
         }
-        Ok(Figures { partitions: self.partitions, create_s, idle, loaded, p50_ms, p99_ms, deaths })
+        Ok(Figures { partitions: self.topics.partitions, create_s, idle, loaded, p50_ms, p99_ms, deaths })
     }
 
     /// What the brokers use while something happens.
@@ -206,22 +190,7 @@ impl Setup<'_> {
     }
 
     fn note(&self, what: impl std::fmt::Display) {
-        eprintln!("{} partitions: {what}", self.partitions);
-    }
-
-    fn tool(&self, broker: &Server, args: &[&str]) -> Command {
-        let mut command = Command::new(self.bed.program);
-        command.args(args).args(["--bootstrap", &broker.bootstrap]);
-        command
-    }
-
-    fn create(&self, brokers: &[Server], topic: &str, partitions: usize) -> Result<()> {
-        let partitions = partitions.to_string();
-        let create = ["topics", "create", topic, "--partitions", &partitions, "--replication-factor", "3"];
-        let min = ["--config", "min.insync.replicas=2"];
-        let created = self.tool(&brokers[0], &[&create[..], &min].concat()).output()?;
-        ensure!(created.status.success(), "{topic}: {}", String::from_utf8_lossy(&created.stderr));
-        Ok(())
+        eprintln!("{} partitions: {what}", self.topics.partitions);
     }
 
     /// A constant load on the partitions that are written to.
@@ -232,7 +201,7 @@ impl Setup<'_> {
         let seconds = self.plan.seconds.to_string();
         let shape = ["--producers", &producers, "--rate", &rate, "--duration", &seconds];
         let output =
-            self.tool(&brokers[0], &[&load[..], &shape].concat()).arg("--json").arg(&json).output()?;
+            self.topics.tool(&brokers[0], &[&load[..], &shape].concat()).arg("--json").arg(&json).output()?;
         ensure!(output.status.success(), "the load: {}", String::from_utf8_lossy(&output.stderr));
         Ok(serde_json::from_slice(&fs::read(&json)?)?)
     }
@@ -248,7 +217,7 @@ impl Setup<'_> {
         let begun = Instant::now();
         let (leaders_s, acknowledged_s) = std::thread::scope(|scope| {
             let other = &brokers[other];
-            let producing = scope.spawn(move || until(begun, || self.produces(other)));
+            let producing = scope.spawn(move || until(begun, || self.topics.take_records(other)));
             let leaders = until(begun, || Ok(all_are_led(&cluster(other)?, id)));
             let produced = producing.join().map_err(|_| anyhow::anyhow!("the producer panicked"))?;
             Ok::<_, anyhow::Error>((leaders.context("leaders")?, produced.context("a producer")?))
@@ -264,35 +233,6 @@ impl Setup<'_> {
         }
         Ok(Death { of_controller, leaders_s, acknowledged_s, ready_s, in_sync_s })
     }
-
-    /// Whether all loaded partitions take a record at the moment.
-    fn produces(&self, broker: &Server) -> Result<bool> {
-        let produce = ["produce", "--topic", LOADED, "--key-separator", ":"];
-        let mut command = self.tool(broker, &produce);
-        let mut child = command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
-        if let Some(mut input) = child.stdin.take() {
-            let lines: String =
-                (0..self.plan.loaded * KEYS_PER_PARTITION).map(|key| format!("{key}:v\n")).collect();
-            // This fails if the program has already exited, because it was refused.
-            let _ = input.write_all(lines.as_bytes());
-        }
-        Ok(child.wait()?.success())
-    }
-}
-
-/// The time from `begun` until `is_done`.
-fn until(begun: Instant, is_done: impl Fn() -> Result<bool>) -> Result<f64> {
-    let mut last = None;
-    while begun.elapsed() < LIMIT {
-        match is_done() {
-            Ok(true) => return Ok(begun.elapsed().as_secs_f64()),
-            Ok(false) => {}
-            Err(error) => last = Some(error),
-        }
-        std::thread::sleep(Duration::from_millis(20));
-    }
-    let last = last.map_or(String::new(), |error| format!(": {error:#}"));
-    anyhow::bail!("not within {LIMIT:?}{last}")
 }
 
 /// The cluster as a broker sees it.
