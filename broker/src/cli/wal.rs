@@ -7,8 +7,9 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, bail};
 use chronik_base_protocol::ids::{DiskUuid, TopicIdPartition, WalPosition};
 use chronik_logic_data::store::bypass_item::BypassItem;
+use chronik_logic_data::store::damaged_group::{self, Part};
 use chronik_logic_data::wal::format::{BLOCK, EntryKind, FileHeader, Item};
-use chronik_logic_data::wal::recovery::{Event, FoundGroup, PlantedBugs, Recovered, recover};
+use chronik_logic_data::wal::recovery::{Event, FoundGroup, Hole, PlantedBugs, Recovered, Remains, recover};
 use chronik_store_disk::directory::identity;
 use chronik_store_disk::logs;
 use chronik_store_disk::logs::acceptance::{Fenced, accept_losses};
@@ -167,7 +168,7 @@ fn inspect(dir: &Path, detail: Detail, out: &mut impl Write) -> Result<()> {
                 }
             }
         }
-        Event::Hole(hole) => {
+        Event::Hole(hole, _) => {
             let _ = writeln!(out, "{:>14}  DAMAGED up to {} ({})", hole.start, hole.end, hole.row);
         }
     })?;
@@ -301,6 +302,19 @@ fn line_in(group: &FoundGroup<'_>, item: &Item) -> String {
     format!("{} for {} bytes at byte {position} of segment {}", line(item), run.bytes(), segment.base_offset)
 }
 
+/// Describes a damaged range of the log, and which of its records are lost.
+fn lines_of_hole(hole: &Hole, remains: &Remains) -> Vec<String> {
+    let mut lines = vec![format!("damaged: positions {} to {} ({})", hole.start, hole.end, hole.row)];
+    let Some(items) = &hole.named else {
+        lines.push("  it is unknown which records it contained".to_owned());
+        return lines;
+    };
+    for Part { item, is_intact } in damaged_group::divide(items, remains) {
+        lines.push(format!("  {:<8}{item}", if is_intact { "intact" } else { "lost" }));
+    }
+    lines
+}
+
 /// Reads the log as a broker's recovery would, and fails if acknowledged records are damaged.
 fn verify(dir: &Path, data_dir: Option<&Path>, out: &mut impl Write) -> Result<()> {
     let is_data_dir_given = data_dir.is_some();
@@ -308,10 +322,16 @@ fn verify(dir: &Path, data_dir: Option<&Path>, out: &mut impl Write) -> Result<(
     let checkpoint =
         data_dir.map(checkpoints::read).transpose()?.flatten().map(|checkpoint| checkpoint.position);
     let mut has_bypassed_runs = false;
+    let mut damage = Vec::new();
     let recovered = walk(dir, checkpoint, &mut |event| {
-        if let Event::Group(group) = event {
-            has_bypassed_runs |= group.items.iter().any(|item| item.kind == EntryKind::SegmentAppend);
-        }
+        let items = match event {
+            Event::Group(group) => group.items,
+            Event::Hole(hole, remains) => {
+                damage.extend(lines_of_hole(hole, remains));
+                hole.named.as_deref().unwrap_or_default()
+            }
+        };
+        has_bypassed_runs |= items.iter().any(|item| item.kind == EntryKind::SegmentAppend);
     })?;
 
     // Each row is a case of recovery's decision table, and is listed with how often it applied.
@@ -329,14 +349,8 @@ fn verify(dir: &Path, data_dir: Option<&Path>, out: &mut impl Write) -> Result<(
     }
 
     print_damaged_files(&recovered, out)?;
-    for hole in &recovered.holes {
-        writeln!(out, "damaged: positions {} to {} ({})", hole.start, hole.end, hole.row)?;
-        for item in hole.named.iter().flatten() {
-            writeln!(out, "  {}", line(item))?;
-        }
-        if hole.named.is_none() {
-            writeln!(out, "  it is unknown which records it contained")?;
-        }
+    for line in damage {
+        writeln!(out, "{line}")?;
     }
 
     let damaged_runs = match data_dir.filter(|_| has_bypassed_runs) {

@@ -13,7 +13,8 @@ pub const NO_TIMESTAMP: i64 = -1;
 /// The size of the base offset and the length field, which `batch_length` does not include.
 pub(super) const LOG_OVERHEAD: usize = 12;
 pub(super) const CRC_AT: usize = 17;
-pub(super) const CRC_COVERS_FROM: usize = 21;
+/// A batch's checksum covers its bytes from here on.
+pub const CRC_COVERS_FROM: usize = 21;
 pub(super) const ATTRIBUTES_AT: usize = 21;
 pub(super) const MAX_TIMESTAMP_AT: usize = 35;
 const MAGIC_AT: usize = 16;

@@ -34,7 +34,7 @@ pub use check::{
 };
 pub use checksum::append_verified_crc;
 pub use error::{BatchError, RecordError};
-pub use header::{BatchHeader, Compression, HEADER_LEN, MAGIC, NO_TIMESTAMP, TimestampType};
+pub use header::{BatchHeader, CRC_COVERS_FROM, Compression, HEADER_LEN, MAGIC, NO_TIMESTAMP, TimestampType};
 pub use marker::EndMarker;
 pub use outline::RecordStream;
 pub use patch::{patch_base, patch_log_append_time, patch_max_timestamp};

@@ -3,6 +3,7 @@
 
 pub mod bypass_item;
 pub mod checkpoint;
+pub mod damaged_group;
 pub mod replay;
 #[cfg(test)]
 mod tests;

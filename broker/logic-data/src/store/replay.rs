@@ -1,8 +1,9 @@
 //! Rebuilds the partitions from the checkpoint and the write-ahead log after a restart.
 //!
 //! Replay skips what is in segments already, so the WAL may overlap with them. It adopts the segments that the items of
-//! [bypassed](crate::flow::bypass) runs vouch for, and verifies those runs. A partition that has lost records, or
-//! may have, is fenced: it is not served until its [`Loss`] is resolved.
+//! [bypassed](crate::flow::bypass) runs vouch for, and verifies those runs. Of a [damaged group](damaged_group), it
+//! applies what is intact. A partition that has lost records, or may have, is fenced: it is not served until its [`Loss`]
+//! is resolved.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -13,13 +14,14 @@ use chronik_base_protocol::record_batch::{Batches, Crc, EndMarker, NO_TIMESTAMP}
 
 use super::bypass_item::BypassItem;
 use super::checkpoint::{Checkpoint, PartitionState, SegmentState};
+use super::damaged_group::{self, Part};
 use crate::log::{
     self, EndedTransactions, LeaderEpochs, Loss, ProducerBudget, ProducerStateMap, Recovered, Run,
     SegmentsEnd, UndoLog, WalSpan,
 };
 use crate::simulated_bug;
 use crate::wal::format::{EntryKind, Item};
-use crate::wal::recovery::{FoundGroup, Hole, Row};
+use crate::wal::recovery::{FoundGroup, Hole, Remains, Row};
 
 /// The files that hold the runs which have bypassed the WAL.
 pub trait SegmentFiles {
@@ -203,41 +205,46 @@ impl Replay {
         files: &mut dyn SegmentFiles,
     ) {
         for item in group.items {
-            if self.deleted.contains(&item.tp) {
-                continue;
+            self.item(item, group.body_position(item), group.body(item), keep, files);
+        }
+    }
+
+    /// Applies an intact item whose `body` is at `position` in the WAL.
+    fn item(
+        &mut self,
+        item: &Item,
+        position: WalPosition,
+        body: &[u8],
+        keep: &mut dyn FnMut(&[u8]) -> Option<Bytes>,
+        files: &mut dyn SegmentFiles,
+    ) {
+        if self.deleted.contains(&item.tp) {
+            return;
+        }
+        match item.kind {
+            EntryKind::Append => {
+                let partition = self.partition(item.tp);
+                let index = partition.runs.len();
+                partition.append(item, position, body, keep);
+                if partition.runs.get(index).is_some_and(|run| run.bytes.is_some()) {
+                    self.cached.push_back((item.tp, index, body.len()));
+                    self.cached_bytes += body.len();
+                }
             }
-            match item.kind {
-                EntryKind::Append => {
-                    let body = group.body(item);
-                    let position = group.body_position(item);
-                    let partition = self.partition(item.tp);
-                    let index = partition.runs.len();
-                    partition.append(item, position, body, keep);
-                    if partition.runs.get(index).is_some_and(|run| run.bytes.is_some()) {
-                        self.cached.push_back((item.tp, index, body.len()));
-                        self.cached_bytes += body.len();
-                    }
-                }
-                EntryKind::SegmentAppend => {
-                    let position = group.body_position(item);
-                    self.partition(item.tp).append_in_segment(item, position, group.body(item), files);
-                }
-                EntryKind::LogStart => {
-                    self.partition(item.tp).start_at(item.first, group.body_position(item))
-                }
-                // The checkpoint says what was truncated.
-                EntryKind::Truncate => {}
-                // What was lost before a partition was created cannot have been its records.
-                EntryKind::PartitionCreated => {
-                    self.partition(item.tp).possible_loss = None;
-                }
-                EntryKind::PartitionDeleted => self.delete(item.tp),
-                // The metadata quorum has a log of its own.
-                EntryKind::QuorumEntry
-                | EntryKind::QuorumVote
-                | EntryKind::QuorumTruncate
-                | EntryKind::QuorumPurge => {}
+            EntryKind::SegmentAppend => {
+                self.partition(item.tp).append_in_segment(item, position, body, files)
             }
+            EntryKind::LogStart => self.partition(item.tp).start_at(item.first, position),
+            // The checkpoint says what was truncated.
+            EntryKind::Truncate => {}
+            // What was lost before a partition was created cannot have been its records.
+            EntryKind::PartitionCreated => self.partition(item.tp).possible_loss = None,
+            EntryKind::PartitionDeleted => self.delete(item.tp),
+            // The metadata quorum has a log of its own.
+            EntryKind::QuorumEntry
+            | EntryKind::QuorumVote
+            | EntryKind::QuorumTruncate
+            | EntryKind::QuorumPurge => {}
         }
     }
 
@@ -255,15 +262,29 @@ impl Replay {
         }
     }
 
-    /// Handles a part of the log that was durable and is lost.
-    pub fn hole(&mut self, hole: &Hole) {
+    /// Handles a part of the log that was durable and is damaged. Applies what is intact in its `remains`, as [`Replay::group`]
+    /// does, and fences the partitions that have lost records.
+    pub fn hole(
+        &mut self,
+        hole: &Hole,
+        remains: &Remains,
+        keep: &mut dyn FnMut(&[u8]) -> Option<Bytes>,
+        files: &mut dyn SegmentFiles,
+    ) {
         let place = match hole.place {
             Some((slot, at)) => format!("WAL file {slot} at byte {at}"),
             None => "a missing WAL file".to_string(),
         };
-        match &hole.named {
-            Some(items) => self.lose_items(items, hole, &place),
-            None => self.lose_unknown(hole, &place),
+        let Some(items) = &hole.named else { return self.lose_unknown(hole, &place) };
+
+        for Part { item, is_intact } in damaged_group::divide(items, remains) {
+            let position = WalPosition(hole.start.0 + u64::from(item.body_at));
+            let body = remains.body(&item);
+            if is_intact && (item.kind != EntryKind::SegmentAppend || describes_its_run(&item, body, files)) {
+                self.item(&item, position, body, keep, files);
+            } else {
+                self.lose_item(&item, position, lost(hole.row, &place, &item));
+            }
         }
     }
 
@@ -283,26 +304,15 @@ impl Replay {
         self.unknown_loss.get_or_insert(why);
     }
 
-    /// Fences the partitions that had records among the `items` of a damaged group.
-    fn lose_items(&mut self, items: &[Item], hole: &Hole, place: &str) {
-        for item in items {
-            if self.deleted.contains(&item.tp) {
-                continue;
-            }
-
-            let p = self.partition(item.tp);
-            match item.kind {
-                // What is in segments already is not lost.
-                EntryKind::Append | EntryKind::SegmentAppend
-                    if item.last >= p.next && hole.start >= p.state.truncated_at =>
-                {
-                    p.lose_run(item, lost(hole.row, place, item));
-                }
-                // A log start and a deletion are fully described by the directory, so they still apply.
-                EntryKind::LogStart => p.start_at(item.first, hole.end),
-                EntryKind::PartitionDeleted => self.delete(item.tp),
-                _ => {}
-            }
+    /// Fences the partition of an item whose body at `position` is damaged, unless its records are no longer needed.
+    fn lose_item(&mut self, item: &Item, position: WalPosition, why: String) {
+        if !item.kind.adds_records() || self.deleted.contains(&item.tp) {
+            return;
+        }
+        let partition = self.partition(item.tp);
+        let is_in_segments = item.last < partition.next;
+        if !is_in_segments && position >= partition.state.truncated_at {
+            partition.lose_run(item, why);
         }
     }
 
@@ -312,6 +322,15 @@ impl Replay {
         let partitions = self.partitions.into_iter().map(|(id, p)| (id, p.finish())).collect();
         (partitions, self.unknown_loss)
     }
+}
+
+/// Whether the segment has the run that the `body` of a `SegmentAppend` item describes. Such a body has no checksum of its own.
+fn describes_its_run(item: &Item, body: &[u8], files: &mut dyn SegmentFiles) -> bool {
+    BypassItem::decode(body).is_ok_and(|described| {
+        let BypassItem { segment, position, .. } = &described;
+        segment.end_offset == item.last + 1
+            && files.read(item.tp, segment, *position).is_ok_and(|run| described.verify(&run).is_ok())
+    })
 }
 
 fn lost(row: Row, place: &str, item: &Item) -> String {
@@ -408,19 +427,14 @@ impl Partition {
         let follows_hole =
             self.loss.holes.last().is_some_and(|hole| hole.offsets.end >= self.state.segment_end);
         self.adopt(&described);
-        let run = files
-            .read(item.tp, &described.segment, described.position)
-            .and_then(|run| described.verify(&run).map(|()| run).map_err(|e| e.to_string()));
-        match run {
-            Ok(run) => _ = self.continue_with(item, &run),
-            Err(cause) => self.lose_bypassed_run(item, &cause),
-        }
+        let after_damage = self.continue_in_segment(item, &described, files);
 
         // The earlier runs were written to the segments before this one. These copies now take the place of those in the WAL.
         let copies = self.verify_copies(item.tp, newest_before, described.position, files);
         if follows_hole || copies.is_err() {
             self.loss.run_starts.push(SegmentsEnd { offset: item.first, bytes: described.position });
         }
+        self.loss.run_starts.extend(after_damage);
         if let Err(cause) = copies {
             self.found_damage(format!("a segment is damaged before offset {}: {cause}", item.first));
         }
@@ -431,6 +445,31 @@ impl Partition {
             let intact = SegmentState::end_before(&self.state.segments, self.next);
             self.loss = Loss::after(intact, self.segment_producers.clone());
         }
+    }
+
+    /// Adds a run that has bypassed the WAL to the log. If it is damaged, returns where the intact batches at its end begin, so that
+    /// the rebuild finds them.
+    fn continue_in_segment(
+        &mut self,
+        item: &Item,
+        described: &BypassItem,
+        files: &mut dyn SegmentFiles,
+    ) -> Option<SegmentsEnd> {
+        let run = match files.read(item.tp, &described.segment, described.position) {
+            Ok(run) => run,
+            Err(cause) => {
+                self.lose_bypassed_run(item, &cause);
+                return None;
+            }
+        };
+        let Err(cause) = described.verify(&run) else {
+            self.continue_with(item, &run);
+            return None;
+        };
+
+        self.lose_bypassed_run(item, &cause.to_string());
+        let (offset, at) = damaged_group::intact_end_of(item, &run)?;
+        Some(SegmentsEnd { offset, bytes: described.position + at as u64 })
     }
 
     /// Verifies what the segments have between `newest_before`, their last file until now, and the run at `run_position` of

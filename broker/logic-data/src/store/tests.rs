@@ -1,3 +1,4 @@
+mod damaged_group;
 mod truncation;
 
 use std::collections::BTreeMap;
@@ -12,7 +13,7 @@ use super::replay::Replay;
 use crate::feature_level::FEATURE_LEVEL;
 use crate::log::{AbortedTransaction, EndMarker};
 use crate::wal::format::{EntryKind, GroupHeader, Item};
-use crate::wal::recovery::{FoundGroup, Hole, Row};
+use crate::wal::recovery::{FoundGroup, Hole, Remains, Row};
 
 fn tp(partition: i32) -> TopicIdPartition {
     TopicIdPartition { topic_id: TopicId(Uuid::from_u128(1)), partition }
@@ -192,7 +193,8 @@ impl Feed {
     fn hole(&mut self, named: Option<Vec<Item>>) {
         let row = if named.is_some() { Row::CorruptNamedByHead } else { Row::CorruptUnnamed };
         let (start, end) = (WalPosition(0), WalPosition(4096));
-        self.0.hole(&Hole { start, end, named, row, place: Some((0, 8192)) });
+        let hole = Hole { start, end, named, row, place: Some((0, 8192)) };
+        self.0.hole(&hole, &Remains::default(), &mut |_| None, &mut &[][..]);
     }
 }
 

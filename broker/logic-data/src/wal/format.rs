@@ -11,6 +11,8 @@
 //! at both ends, each time with its own CRC, so that a damaged group can still show what was lost. The payload has a
 //! CRC32C. All numbers are little-endian. A block that has been submitted is never written again.
 
+use std::fmt;
+
 use bytes::Bytes;
 use chronik_base_protocol::ids::{
     ByPartition, DiskUuid, LeaderEpoch, TopicId, TopicIdPartition, Uuid, WalPosition,
@@ -103,6 +105,33 @@ pub struct Item {
     pub body_at: u32,
     pub body_len: u32,
     pub records: u32,
+}
+
+impl Item {
+    /// Its body among the bytes of its group.
+    pub fn body_in<'a>(&self, group: &'a [u8]) -> &'a [u8] {
+        let at = self.body_at as usize;
+        group.get(at..at + self.body_len as usize).unwrap_or_default()
+    }
+}
+
+/// Says what the item holds, for a person.
+impl fmt::Display for Item {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Item { kind, tp, first, last, .. } = self;
+        match kind {
+            EntryKind::Append => write!(f, "{tp} offsets {first} to {last}"),
+            EntryKind::SegmentAppend => write!(f, "{tp} offsets {first} to {last} (in a segment)"),
+            EntryKind::Truncate => write!(f, "{tp} truncated to offset {first}"),
+            EntryKind::LogStart => write!(f, "{tp} starts at offset {first}"),
+            EntryKind::PartitionCreated => write!(f, "{tp} created"),
+            EntryKind::PartitionDeleted => write!(f, "{tp} deleted"),
+            EntryKind::QuorumEntry => write!(f, "metadata entry {first}"),
+            EntryKind::QuorumVote => write!(f, "a vote in the metadata quorum"),
+            EntryKind::QuorumTruncate => write!(f, "metadata entries removed from {first} on"),
+            EntryKind::QuorumPurge => write!(f, "metadata entries up to {last} replaced by a snapshot"),
+        }
+    }
 }
 
 /// The header of a group, stored at its start and again, as the trailer, at its end.

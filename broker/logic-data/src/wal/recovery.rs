@@ -10,6 +10,7 @@
 //! newest file is lost, nothing says where the log ended, so all that the file could hold counts as durable.
 
 use std::fmt;
+use std::ops::Range;
 
 use chronik_base_protocol::ids::{DiskUuid, WalPosition};
 
@@ -47,8 +48,8 @@ pub enum Row {
     /// A hole followed by complete groups, none of which was known to be durable: they were in flight together and
     /// none was acknowledged. Truncate them all.
     TornInFlight,
-    /// A damaged group below a durable position, with a readable directory at its start: fence the partitions that it
-    /// names.
+    /// A damaged group below a durable position, with a readable directory at its start: fence the partitions whose
+    /// batches are damaged.
     CorruptNamedByHead,
     /// Like `CorruptNamedByHead`, but only the directory at the end is readable.
     CorruptNamedByTail,
@@ -131,6 +132,23 @@ pub struct Hole {
     pub place: Option<(u32, u64)>,
 }
 
+/// The bytes of a damaged group whose directory could be read. For any other hole, there are none.
+#[derive(Clone, Debug, Default)]
+pub struct Remains {
+    pub bytes: Vec<u8>,
+    /// The blocks among them that cannot be read, or are evidently left from an earlier use of the file.
+    pub unusable: Vec<Range<usize>>,
+    /// The checksum that the payload should have.
+    pub payload_crc: u32,
+}
+
+impl Remains {
+    /// What is at the place of an item's body.
+    pub fn body(&self, item: &Item) -> &[u8] {
+        item.body_in(&self.bytes)
+    }
+}
+
 /// A complete group found by recovery.
 pub struct FoundGroup<'a> {
     pub header: GroupHeader,
@@ -144,8 +162,7 @@ pub struct FoundGroup<'a> {
 impl FoundGroup<'_> {
     /// The body of one of the group's items.
     pub fn body(&self, item: &Item) -> &[u8] {
-        let at = item.body_at as usize;
-        self.bytes.get(at..at + item.body_len as usize).unwrap_or_default()
+        item.body_in(self.bytes)
     }
 
     pub fn body_position(&self, item: &Item) -> WalPosition {
@@ -156,7 +173,7 @@ impl FoundGroup<'_> {
 /// What recovery reports, in log order.
 pub enum Event<'a> {
     Group(FoundGroup<'a>),
-    Hole(&'a Hole),
+    Hole(&'a Hole, &'a Remains),
 }
 
 /// A file whose header is known.
@@ -384,16 +401,19 @@ impl<'a> Walk<'a> {
         };
 
         let row = decide(at, found, evidence, directory);
-        let (end, named) = match (row, listed) {
+        let (end, named, remains) = match (row, listed) {
             (Row::CorruptNamedByHead | Row::CorruptNamedByTail, Some((header, items))) => {
-                (header.end(), Some(items))
+                (header.end(), Some(items), self.window.remains(file, &header))
             }
             // The length of the group is lost, too.
-            (Row::CorruptUnnamed, _) => (self.window.next_group(file, at).unwrap_or(file.limit), None),
+            (Row::CorruptUnnamed, _) => {
+                (self.window.next_group(file, at).unwrap_or(file.limit), None, Remains::default())
+            }
             // The log ends here.
             _ => return row,
         };
-        self.hole(Hole { start: at, end, named, row, place: Some((file.slot, file.place(at))) }, sink);
+        let place = Some((file.slot, file.place(at)));
+        self.hole(Hole { start: at, end, named, row, place }, &remains, sink);
         row
     }
 
@@ -414,7 +434,7 @@ impl<'a> Walk<'a> {
         let row = decide(at, Found::OutsideFile, evidence, Directory::Lost);
         if row == Row::LostFile {
             let end = next.unwrap_or(evidence.durable);
-            self.hole(Hole { start: at, end, named: None, row, place: None }, sink);
+            self.hole(Hole { start: at, end, named: None, row, place: None }, &Remains::default(), sink);
             if next.is_none() {
                 // Nothing follows the lost file: the log continues after the last position known to be durable.
                 self.durable = self.durable.max(end);
@@ -423,9 +443,9 @@ impl<'a> Walk<'a> {
         row
     }
 
-    fn hole(&mut self, hole: Hole, sink: &mut dyn FnMut(Event<'_>)) {
+    fn hole(&mut self, hole: Hole, remains: &Remains, sink: &mut dyn FnMut(Event<'_>)) {
         self.at = hole.end;
-        sink(Event::Hole(&hole));
+        sink(Event::Hole(&hole, remains));
         self.holes.push(hole);
     }
 

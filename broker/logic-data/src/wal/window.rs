@@ -6,10 +6,10 @@ use chronik_base_protocol::ids::{DiskUuid, WalPosition};
 
 use super::format::{
     BLOCK, FILE_HEADER_LEN, FileHeader, FormatError, GROUP_HEADER_LEN, GroupHeader, Item, decode_directory,
-    decode_end_directory, decode_group, peek_header, peek_trailer,
+    decode_end_directory, decode_group, peek_header, peek_trailer, round_up,
 };
 use super::headers::{FileState, KnownFile};
-use super::recovery::Media;
+use super::recovery::{Media, Remains};
 
 /// What was found after a hole, which determines how the hole is classified.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -192,25 +192,45 @@ impl<'a> Window<'a> {
         }
     }
 
+    /// Reads what is left of a damaged group, block by block.
+    pub fn remains(&mut self, file: &KnownFile, group: &GroupHeader) -> Remains {
+        // Damage to one of these fields does not make a block that of another group.
+        let is_other = |h: GroupHeader| h.generation != group.generation && h.position != group.position;
+        let is_stale =
+            |block: &[u8]| peek_header(block).is_ok_and(is_other) || peek_trailer(block).is_ok_and(is_other);
+
+        let len = group.group_len as usize;
+        let mut remains =
+            Remains { bytes: vec![0; len], unusable: Vec::new(), payload_crc: group.payload_crc };
+        for at in (0..len).step_by(BLOCK) {
+            match self.bytes(file.slot, file.place(group.position) + at as u64, BLOCK) {
+                Some(block) if !is_stale(block) => remains.bytes[at..at + BLOCK].copy_from_slice(block),
+                _ => remains.unusable.push(at..at + BLOCK),
+            }
+        }
+        remains
+    }
+
     /// The start of the group that contains a position: a checkpoint names the bytes it needs, which may lie within a
     /// group. `None` if the position is the start of a group, or in none that is known.
     pub fn group_containing(&mut self, file: &KnownFile, position: WalPosition) -> Option<WalPosition> {
         // Counted from the file's base, which earlier programs could place within a block.
         let within_block = (position.0 - file.header.base.0) % BLOCK as u64;
         let mut block = WalPosition(position.0 - within_block);
-        loop {
-            if let Some((h, _)) = self.head(file, block) {
-                let within = h.position < position && position < h.end();
-                // Otherwise the group that contains the position is damaged, and begins at the end of this group or
-                // later.
-                let begins = if within { h.position } else { h.end() };
-                return (begins < position && (within || within_block > 0)).then_some(begins);
+        let begins = loop {
+            match self.head(file, block) {
+                Some((h, _)) if position < h.end() => return (h.position < position).then_some(h.position),
+                // The group that contains the position is damaged, and begins at the end of this group or later.
+                Some((h, _)) => break h.end(),
+                None if block <= file.header.base => break block,
+                None => block.0 -= BLOCK as u64,
             }
-            if block <= file.header.base {
-                return (within_block > 0).then_some(block);
-            }
-            block.0 -= BLOCK as u64;
-        }
+        };
+
+        // At the start of a block, only the trailer shows that the position is within the damaged group.
+        let is_within = begins < position
+            && (within_block > 0 || self.tail_of(file, begins).is_some_and(|(h, _)| position < h.end()));
+        is_within.then_some(begins)
     }
 
     /// The header and first directory of a group of this file, verified by their own checksum.
@@ -229,8 +249,9 @@ impl<'a> Window<'a> {
         if !ends_here || h.position < file.header.base || !file.is_ours(&h, h.position) {
             return None;
         }
-        let from = file.place(h.position);
-        decode_end_directory(self.bytes(file.slot, from, h.group_len as usize)?).ok()
+        // Earlier blocks of the group may be unreadable.
+        let len = round_up(GROUP_HEADER_LEN + h.directory_len());
+        decode_end_directory(self.bytes(file.slot, file.place(h.end()) - len as u64, len)?).ok()
     }
 
     /// The trailer of the group that starts at `at`, if it is found before another group begins.

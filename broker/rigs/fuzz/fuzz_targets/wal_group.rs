@@ -85,7 +85,7 @@ fn run(data: &[u8]) {
     let recovered =
         recover(&mut Memory(file), wal, Some(WalPosition(0)), PlantedBugs::default(), &mut |e| match e {
             Event::Group(group) => replay.group(&group, &mut |_| None, &mut &[][..]),
-            Event::Hole(hole) => replay.hole(hole),
+            Event::Hole(hole, remains) => replay.hole(hole, remains, &mut |_| None, &mut &[][..]),
         })
         .expect("the header is valid");
     assert!(recovered.end.0 <= groups.len() as u64 || !recovered.holes.is_empty());

@@ -167,28 +167,32 @@ fn replay<T>(
     let mut replay = Replay::new(checkpoint, PRODUCERS_MAX);
     // The bytes replayed since the number of known producers was last checked against the budget `producers`.
     let mut unchecked_bytes = 0;
-    let result = read(position, &mut |event| match event {
-        Event::Group(group) => {
-            let mut keep = |run: &[u8]| (run.len() <= cache_bytes).then(|| Bytes::copy_from_slice(run));
-            let mut files = DataFiles { data_dir, read_bytes: 0 };
-            replay.group(&group, &mut keep, &mut files);
-            replay.evict(cache_bytes);
-            unchecked_bytes += files.read_bytes;
-            unchecked_bytes += group.items.iter().map(|item| group.body(item).len() as u64).sum::<u64>();
-            if unchecked_bytes >= ProducerBudget::CHECK_EVERY_BYTES {
-                unchecked_bytes = 0;
-                replay.limit_producers(producers);
+    let result = read(position, &mut |event| {
+        let mut keep = |run: &[u8]| (run.len() <= cache_bytes).then(|| Bytes::copy_from_slice(run));
+        let mut files = DataFiles { data_dir, read_bytes: 0 };
+        match event {
+            Event::Group(group) => {
+                replay.group(&group, &mut keep, &mut files);
+                unchecked_bytes += u64::from(group.header.payload_len);
+            }
+            Event::Hole(hole, remains) => {
+                tracing::error!(
+                    from = hole.start.0,
+                    to = hole.end.0,
+                    row = %hole.row,
+                    "the write-ahead log is damaged in a range that was already acknowledged"
+                );
+                // The replay continues after the damage. Partitions that may have lost records in it are fenced.
+                replay.hole(hole, remains, &mut keep, &mut files);
+                unchecked_bytes += remains.bytes.len() as u64;
             }
         }
-        Event::Hole(hole) => {
-            tracing::error!(
-                from = hole.start.0,
-                to = hole.end.0,
-                row = %hole.row,
-                "the write-ahead log is damaged in a range that was already acknowledged"
-            );
-            // The replay continues after the damage. Partitions that may have lost records in it are fenced.
-            replay.hole(hole);
+
+        replay.evict(cache_bytes);
+        unchecked_bytes += files.read_bytes;
+        if unchecked_bytes >= ProducerBudget::CHECK_EVERY_BYTES {
+            unchecked_bytes = 0;
+            replay.limit_producers(producers);
         }
     })?;
 

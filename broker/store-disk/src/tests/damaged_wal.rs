@@ -1,4 +1,5 @@
-//! A file of the write-ahead log in which damage was found is replaced, since a bad block may stay bad when it is overwritten.
+//! What damage in the write-ahead log costs. A file in which it was found is replaced, since a bad block may stay bad when it is
+//! overwritten.
 
 use std::fs::File;
 use std::os::unix::fs::{FileExt, MetadataExt};
@@ -6,6 +7,8 @@ use std::path::{Path, PathBuf};
 
 use chronik_base_protocol::ids::{TopicIdPartition, WalPosition};
 use chronik_base_protocol::record_batch::BatchBuilder;
+use chronik_logic_data::flow::profile::{PolicyKind, WalProfile};
+use chronik_logic_data::log::FirstBatch;
 
 use crate::testing::{Obstacles, TestStorage};
 use crate::wal::{files, header_backups};
@@ -31,6 +34,68 @@ fn write_through_all_files(storage: &mut TestStorage, id: TopicIdPartition) -> i
     }
     storage.checkpoint(true).unwrap();
     records as i64
+}
+
+/// Writes a batch for each of these partitions and values, all in one group, and then a group that records it as durable.
+fn append_in_one_group(storage: &mut TestStorage, batches: &[(TopicIdPartition, &str)]) {
+    storage.settle();
+    let disk = storage.partition(batches[0].0).unwrap().disk.clone();
+    let usual = disk.flow.profiles.definitions();
+    let waiting = |profile: &WalProfile| WalProfile {
+        policy: PolicyKind::Fixed,
+        max_delay_us: 60_000_000,
+        max_group_records: batches.len() as u64,
+        ..profile.clone()
+    };
+    disk.wal.set_profiles(usual.iter().map(waiting).collect());
+
+    for (id, value) in batches {
+        let batch = BatchBuilder::new().record(0, None, Some(value.as_bytes())).build();
+        storage.append(&storage.partition(*id).unwrap(), &batch.into()).unwrap();
+    }
+    while batches.iter().any(|(id, _)| {
+        storage.partition(*id).unwrap().high_watermark() < storage.reader(*id).offsets().log_end
+    }) {
+        std::thread::yield_now();
+    }
+    disk.wal.set_profiles(usual);
+    storage.settle();
+}
+
+fn position_in(path: &Path, bytes: &[u8]) -> Option<u64> {
+    std::fs::read(path).unwrap().windows(bytes.len()).position(|window| window == bytes).map(|at| at as u64)
+}
+
+#[test]
+fn damage_to_one_batch_costs_no_other_batch_of_its_group() {
+    let mut storage = TestStorage::new();
+    storage.may_be_fenced = true;
+    let [damaged, intact] = ["damaged", "intact"].map(|name| storage.create_topic(name));
+    let batches =
+        [(damaged, "before"), (intact, "one"), (damaged, "needle"), (intact, "two"), (damaged, "after")];
+    append_in_one_group(&mut storage, &batches);
+    let path = first_wal_file(&storage, intact);
+    let file = File::options().write(true).open(&path).unwrap();
+    file.write_all_at(b"N", position_in(&path, NEEDLE).unwrap()).unwrap();
+
+    // The records are read from the damaged group, also with a checkpoint that points into it, and at last from segments.
+    for writes_segments in [false, true, true] {
+        let durable = storage.delivered();
+        storage.crash(Default::default(), durable);
+        assert!(storage.partition(damaged).unwrap().status().fenced().unwrap().contains("offsets 1 to 1 "));
+        assert_eq!(storage.partition(intact).unwrap().status().fenced(), None);
+
+        storage.evict(intact);
+        let read = storage.runtime.block_on(storage.reader(intact).read(0, 2, 1 << 20, FirstBatch::Always));
+        assert_eq!(chronik_client::batches(read.unwrap().pieces.concat().into()).flatten().count(), 2);
+        storage.checkpoint(writes_segments).unwrap();
+    }
+
+    let mut segments = storage.files();
+    segments.retain(|path| path.extension().is_some_and(|extension| extension == "log"));
+    for value in ["before", "after", "one", "two"] {
+        assert!(segments.iter().any(|path| position_in(path, value.as_bytes()).is_some()), "{value}");
+    }
 }
 
 #[test]

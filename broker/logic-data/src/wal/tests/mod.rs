@@ -12,6 +12,7 @@ use super::headers::HeaderBackups;
 use super::recovery::{Event, Media, PlantedBugs, Recovered, RecoveryError, Row, Unreadable, recover};
 use crate::flow::profile::{PolicyKind, WalProfile, built_in};
 
+mod damaged_groups;
 mod lost_files;
 
 const FILE_BYTES: u64 = 32 * BLOCK as u64;
