@@ -15,7 +15,9 @@ use chronik_store_disk::logs;
 use chronik_store_disk::logs::acceptance::{Fenced, accept_losses};
 use chronik_store_disk::segments::ROOTS;
 use chronik_store_disk::upkeep::checkpoints;
-use chronik_store_disk::wal::{DirMedia, Engine, EngineChoice, choice, files, header_backups, probe};
+use chronik_store_disk::wal::{
+    DirMedia, Engine, EngineChoice, choice, files, header_backups, probe, torn_tails,
+};
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
@@ -366,9 +368,33 @@ fn verify(dir: &Path, data_dir: Option<&Path>, out: &mut impl Write) -> Result<(
     for (partition, why) in &damaged_runs {
         writeln!(out, "damaged: {partition}: {why}")?;
     }
+    let has_torn_tails = print_torn_tails(dir, &recovered, out)?;
+
     let damaged = recovered.holes.len() + damaged_runs.len();
     if damaged > 0 {
         bail!("{} in the acknowledged part of the log", count(damaged, "damaged range"));
     }
-    Ok(writeln!(out, "intact: no acknowledged records are damaged")?)
+    let verdict = if has_torn_tails {
+        "nothing else is damaged. After a power failure, a torn tail is a write that was never acknowledged. \
+         Otherwise it may have acknowledged records"
+    } else {
+        "intact: no acknowledged records are damaged"
+    };
+    Ok(writeln!(out, "{verdict}")?)
+}
+
+/// Prints the torn tails that earlier starts have kept, and the one that the next start would cut off. Returns whether there are any.
+fn print_torn_tails(dir: &Path, recovered: &Recovered, out: &mut impl Write) -> Result<bool> {
+    let kept = torn_tails::list(dir).context("cannot read the copies of torn tails")?;
+    for copy in &kept {
+        write!(out, "{}", copy.description)?;
+        match &copy.bytes {
+            Some(path) => writeln!(out, "  a start has cut it off, and kept it in {}", path.display())?,
+            None => writeln!(out, "  a start has cut it off, and there is no copy of its bytes")?,
+        }
+    }
+    if let Some(tail) = &recovered.torn_tail {
+        writeln!(out, "{}  the next start cuts it off, and keeps a copy", torn_tails::describe(tail))?;
+    }
+    Ok(!kept.is_empty() || recovered.torn_tail.is_some())
 }

@@ -8,4 +8,5 @@ mod queue;
 pub mod recovery;
 #[cfg(test)]
 mod tests;
+pub mod torn_tail;
 mod window;

@@ -5,9 +5,10 @@
 //! the preceding file and its base: if that file is lost, no older one is read in its place. If two consecutive files
 //! are lost, the one before them is valid up to the position that its own groups recorded as durable.
 //!
-//! The walk starts at the checkpoint. A hole above the last position known to be durable is a torn tail and is
-//! truncated; a hole below it is corruption, and is reported with the partitions that the group's directories name. If the
-//! newest file is lost, nothing says where the log ended, so all that the file could hold counts as durable.
+//! The walk starts at the checkpoint. A hole above the last position known to be durable is a
+//! [torn tail](torn_tail) and is truncated; a hole below it is corruption. Both are reported with the partitions that the
+//! groups' directories name. If the newest file is lost, nothing says where the log ended, so all that the file could hold
+//! counts as durable.
 
 use std::fmt;
 use std::ops::Range;
@@ -16,6 +17,7 @@ use chronik_base_protocol::ids::{DiskUuid, WalPosition};
 
 use super::format::{BLOCK, FileHeader, GroupHeader, Item, PreviousFile};
 use super::headers::{FileState, HeaderBackups, IdentifiedFiles, KnownFile, identify_files};
+use super::torn_tail::{self, TornTail};
 use super::window::{Damage, Evidence, Window};
 
 /// A sector that the device failed to read.
@@ -199,6 +201,8 @@ pub struct Recovered {
     /// The headers of the files that are still needed. They must replace all backups before a file is reused or removed.
     pub needed_headers: HeaderBackups,
     pub holes: Vec<Hole>,
+    /// What was written after `end`, and is cut off.
+    pub torn_tail: Option<TornTail>,
     /// The size of all replayed groups.
     pub replayed_bytes: u64,
     pub rows: Vec<(Row, WalPosition)>,
@@ -392,7 +396,10 @@ impl<'a> Walk<'a> {
     fn step_over_damage(&mut self, file: &KnownFile, found: Found, sink: &mut dyn FnMut(Event<'_>)) -> Row {
         let at = self.at;
         let evidence = self.evidence_after(file, at);
-        let (directory, listed) = if let Some(head) = self.window.head(file, at) {
+        let (directory, listed) = if evidence.durable <= at {
+            // The search for the torn tail reads the directories.
+            (Directory::Lost, None)
+        } else if let Some(head) = self.window.head(file, at) {
             (Directory::AtHead, Some(head))
         } else if let Some(tail) = self.window.tail_of(file, at) {
             (Directory::AtTail, Some(tail))
@@ -470,8 +477,9 @@ impl<'a> Walk<'a> {
         Evidence { durable: self.durable, complete: self.complete_from.is_some_and(|p| p > at) }
     }
 
-    fn finish(self) -> Recovered {
+    fn finish(mut self) -> Recovered {
         let end = self.at;
+        let torn_tail = torn_tail::find(&mut self.window, &self.files, end);
         let named = self.files.iter().filter_map(|f| f.header.previous);
         let known =
             self.files.iter().map(|f| PreviousFile { generation: f.header.generation, base: f.header.base });
@@ -498,7 +506,7 @@ impl<'a> Walk<'a> {
         }
 
         let Walk { holes, replayed_bytes, rows, .. } = self;
-        Recovered { end, previous, files, blank, needed_headers, holes, replayed_bytes, rows }
+        Recovered { end, previous, files, blank, needed_headers, holes, torn_tail, replayed_bytes, rows }
     }
 }
 

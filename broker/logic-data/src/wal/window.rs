@@ -241,8 +241,16 @@ impl<'a> Window<'a> {
         decode_directory(self.bytes(file.slot, place, len)?).ok()
     }
 
+    /// The header at the start of a block and the trailer at its end, if they have the file's generation, whatever their checksums.
+    /// `None` if the block cannot be read.
+    pub fn unverified_ends(&mut self, file: &KnownFile, at: WalPosition) -> Option<[Option<GroupHeader>; 2]> {
+        let block = self.bytes(file.slot, file.place(at), BLOCK)?;
+        let ends = [peek_header(block), peek_trailer(block)];
+        Some(ends.map(|end| end.ok().filter(|h| h.generation == file.header.generation)))
+    }
+
     /// The trailer that ends with the block at `at`, and its directory.
-    fn tail_in(&mut self, file: &KnownFile, at: WalPosition) -> Option<(GroupHeader, Vec<Item>)> {
+    pub fn tail_in(&mut self, file: &KnownFile, at: WalPosition) -> Option<(GroupHeader, Vec<Item>)> {
         let place = file.place(at);
         let h = peek_trailer(self.bytes(file.slot, place, BLOCK)?).ok()?;
         let ends_here = h.end().0 == at.0 + BLOCK as u64;

@@ -9,9 +9,10 @@ use chronik_base_protocol::ids::{TopicIdPartition, WalPosition};
 use chronik_base_protocol::record_batch::BatchBuilder;
 use chronik_logic_data::flow::profile::{PolicyKind, WalProfile};
 use chronik_logic_data::log::FirstBatch;
+use chronik_logic_data::wal::format::BLOCK;
 
 use crate::testing::{Obstacles, TestStorage};
-use crate::wal::{files, header_backups};
+use crate::wal::{files, header_backups, torn_tails};
 
 const NEEDLE: &[u8] = b"needle";
 
@@ -260,4 +261,66 @@ fn a_damaged_file_that_cannot_be_removed_is_not_reused() {
     file.read_exact_at(&mut after, 0).unwrap();
     assert!(after == before);
     assert_eq!(file.metadata().unwrap().nlink(), 0, "the removal is tried again");
+}
+
+/// Appends a record, and starts from a log that ends with its group, which is damaged. Returns the WAL directory.
+fn start_with_torn_tail(storage: &mut TestStorage, id: TopicIdPartition, value: &str) -> PathBuf {
+    append(storage, id, format!("{value}!").as_bytes());
+    let wal_dir = |storage: &TestStorage| first_wal_file(storage, id).with_file_name("");
+    let dir = wal_dir(storage);
+    storage.partition(id).unwrap().disk.wal.stop();
+    for (slot, len) in files::list(&dir).unwrap() {
+        let path = files::path_of(&dir, slot);
+        let Some(at) = position_in(&path, format!("{value}!").as_bytes()) else { continue };
+        let file = File::options().write(true).open(&path).unwrap();
+        file.write_all_at(b"?", at + value.len() as u64).unwrap();
+        let end = (at + 1).next_multiple_of(BLOCK as u64);
+        file.write_all_at(&vec![0; (len - end) as usize], end).unwrap();
+    }
+
+    let durable = storage.delivered();
+    storage.crash(Default::default(), durable);
+    assert_eq!(storage.partition(id).unwrap().status().fenced(), None);
+    wal_dir(storage)
+}
+
+#[test]
+fn a_start_keeps_copies_of_the_newest_torn_tails() {
+    let mut storage = TestStorage::new();
+    let id = storage.create_topic("t");
+    let mut dir = PathBuf::new();
+    for round in 0..10 {
+        append(&mut storage, id, b"kept");
+        storage.checkpoint(true).unwrap();
+        dir = start_with_torn_tail(&mut storage, id, &format!("torn {round}"));
+    }
+
+    let copies = torn_tails::list(&dir).unwrap();
+    assert_eq!((copies.len(), dir.join("torn-tails").read_dir().unwrap().count()), (8, 16));
+    for (round, copy) in (2..).zip(copies) {
+        let named = format!("{id} offsets {0} to {0}", round + 1);
+        assert!(copy.description.contains(&named), "{}", copy.description);
+        assert!(position_in(&copy.bytes.unwrap(), format!("torn {round}?").as_bytes()).is_some());
+    }
+}
+
+#[test]
+fn a_copy_of_a_torn_tail_that_cannot_be_written_does_not_prevent_the_start() {
+    let mut storage = TestStorage::new();
+    let id = storage.create_topic("t");
+    std::fs::write(first_wal_file(&storage, id).with_file_name("torn-tails"), "no directory").unwrap();
+    start_with_torn_tail(&mut storage, id, "torn");
+    append(&mut storage, id, b"next");
+    assert_eq!(storage.partition(id).unwrap().high_watermark(), 1);
+}
+
+#[test]
+fn reused_files_give_no_torn_tail() {
+    let mut storage = TestStorage::new();
+    let id = storage.create_topic("t");
+    write_through_all_files(&mut storage, id);
+    storage.restart();
+    append(&mut storage, id, b"small");
+    storage.restart();
+    assert!(!first_wal_file(&storage, id).with_file_name("torn-tails").exists());
 }

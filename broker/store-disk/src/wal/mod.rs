@@ -18,6 +18,7 @@ pub mod probe;
 pub mod progress;
 pub mod reader;
 mod timer;
+pub mod torn_tails;
 mod workers;
 mod writer;
 
@@ -46,6 +47,7 @@ use chronik_logic_data::wal::recovery::{self, Event, PlantedBugs, Recovered, Rec
 pub use engine::Engine;
 pub use inbox::Inbox;
 pub use media::DirMedia;
+use torn_tails::TailCopy;
 pub use workers::Workers;
 
 pub use crate::flow::mode::{ChosenMode, FlushMode, WriteMode};
@@ -205,8 +207,22 @@ fn read_files(
 }
 
 impl Recovering {
-    /// Begins a new generation after the recovered data, and starts the thread.
+    /// Begins a new generation after the recovered data, and starts the thread. Reports a torn tail, and keeps a copy of it.
     pub fn start(self, observer: Arc<dyn WalObserver>) -> Result<Wal, WalError> {
+        let Some(tail) = &self.recovered.torn_tail else { return self.begin_generation(observer) };
+        torn_tails::warn(self.options.name, tail);
+        let copy = TailCopy::read(&self.options.dir, tail);
+
+        // The new generation hides the tail, so the copy comes first, unless it could take the space for a new file.
+        if copy.leaves_free(self.options.file_bytes) {
+            copy.keep();
+            self.begin_generation(observer)
+        } else {
+            self.begin_generation(observer).inspect(|_| copy.keep())
+        }
+    }
+
+    fn begin_generation(self, observer: Arc<dyn WalObserver>) -> Result<Wal, WalError> {
         at(
             &self.options.dir,
             header_backups::replace_all(&self.options.dir, &self.recovered.needed_headers),

@@ -14,6 +14,7 @@ use crate::flow::profile::{PolicyKind, WalProfile, built_in};
 
 mod damaged_groups;
 mod lost_files;
+mod torn_tails;
 
 const FILE_BYTES: u64 = 32 * BLOCK as u64;
 const WAL: DiskUuid = DiskUuid(Uuid::from_u128(7));
@@ -85,6 +86,12 @@ impl Log {
     }
 
     fn push(&mut self, partition: i32, tag: u64, value: &[u8]) {
+        let entry = self.entry(partition, tag, value);
+        self.commit.push(entry, self.now_us);
+    }
+
+    /// The next entry of a partition.
+    fn entry(&mut self, partition: i32, tag: u64, value: &[u8]) -> Entry<u64> {
         let offset = self.offsets.entry(partition).or_default();
         let body = BatchBuilder::new().record(0, None, Some(value)).build();
         let entry = Entry {
@@ -102,7 +109,7 @@ impl Log {
             client: tag,
         };
         *offset += 1;
-        self.commit.push(entry, self.now_us);
+        entry
     }
 
     /// Writes and completes everything that is due.
