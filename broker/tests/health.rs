@@ -185,6 +185,41 @@ async fn a_lost_majority_is_named_by_command_and_page() -> Result<()> {
     eventually(check).await
 }
 
+/// Checks that each way to ask shows this many files of broker 1 as set aside, and that the cluster is healthy.
+fn check_set_aside(cluster: &Cluster, files: usize) -> Result<()> {
+    let shell = Shell { server: cluster.running[&1].bootstrap.clone() };
+    let notices = usize::from(files > 0);
+    for line in ["cluster health", "cluster health --json", "cluster status", "cluster status --json"] {
+        let output = shell.output(line, b"")?;
+        ensure!(output.matches("broker 1 has set aside records").count() == notices, "{line}: {output}");
+    }
+
+    let page = get(cluster, 1, "/v1/status")?;
+    ensure!(about_brokers(&page["notices"]).len() == notices && page["problems"] == json!([]), "{page}");
+    ensure!(get(cluster, 1, "/v1/cluster")?["condition"]["setAsideFiles"] == files);
+    ensure!(cluster.running[&1].get("/metrics")?.contains(&format!("chronik_set_aside_files {files}\n")));
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn records_that_were_set_aside_are_shown_until_their_files_are_removed() -> Result<()> {
+    let mut cluster = Cluster::new(1, "")?;
+    let dir = cluster.dir(1).join("data/set-aside");
+    for (event, file) in [("t-0", "1.log"), ("t-1", "1.log"), ("t-1", "2.log"), ("t-2", "1.tmp")] {
+        std::fs::create_dir_all(dir.join(event))?;
+        std::fs::write(dir.join(event).join(file), "records")?;
+    }
+    eventually(async || check_set_aside(&cluster, 3)).await?;
+
+    cluster.kill(1);
+    cluster.start(1)?;
+    cluster.expect("cluster health --wait", "NOTICE: broker 1 has set aside records").await?;
+    check_set_aside(&cluster, 3)?;
+
+    std::fs::remove_dir_all(dir)?;
+    eventually(async || check_set_aside(&cluster, 0)).await
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn three_brokers_are_healthy_with_three_voters_or_as_many_as_were_chosen() -> Result<()> {
     // The third broker gets its vote only together with the second.

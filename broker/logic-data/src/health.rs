@@ -22,6 +22,8 @@ pub struct Condition {
     pub is_drained: bool,
     /// The partitions that it does not serve, because records were lost.
     pub fenced_partitions: usize,
+    /// The files in its directory `set-aside/`, whose records may exist nowhere else. They are no fault of the broker.
+    pub set_aside_files: usize,
 }
 
 impl Condition {
@@ -30,7 +32,7 @@ impl Condition {
         Condition {
             impairment: broker.impairment,
             is_drained: broker.maintenance.draining,
-            fenced_partitions: 0,
+            ..Condition::default()
         }
     }
 }
@@ -152,7 +154,7 @@ impl BrokerFacts {
 
     /// The worst first.
     pub fn faults(&self) -> Vec<Fault> {
-        let Condition { impairment, is_drained, fenced_partitions } = self.condition;
+        let Condition { impairment, is_drained, fenced_partitions, .. } = self.condition;
         let lost_records = (fenced_partitions > 0).then_some(Fault::FencedPartitions(fenced_partitions));
         if self.is_down {
             // The other faults end with the process, or do not matter without it.
@@ -183,6 +185,20 @@ impl BrokerFacts {
         };
         self.faults().into_iter().map(problem).collect()
     }
+
+    fn notice(&self) -> Option<Notice> {
+        let files = match self.condition.set_aside_files {
+            0 => return None,
+            1 => "1 file".to_string(),
+            count => format!("{count} files"),
+        };
+        let message = format!(
+            "broker {} has set aside records that may exist nowhere else, in {files}: \
+             see \"Records that were set aside\" in the runbook",
+            self.id
+        );
+        Some(Notice { kind: "set-aside", broker: self.id, message })
+    }
 }
 
 /// What is known about a cluster. Replicas that a reassignment adds do not count as missing.
@@ -210,7 +226,21 @@ pub struct Problem {
     pub message: String,
 }
 
+/// What an administrator must know, although the cluster may be healthy. Nothing waits for a notice to end: an ordinary power
+/// failure can cause one, and only a person can end it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
+pub struct Notice {
+    /// `set-aside`.
+    pub kind: &'static str,
+    pub broker: i32,
+    pub message: String,
+}
+
 impl ClusterFacts {
+    pub fn notices(&self) -> Vec<Notice> {
+        self.brokers.iter().filter_map(BrokerFacts::notice).collect()
+    }
+
     /// Empty if the cluster is healthy. The brokers come first, since their faults cause the other problems.
     pub fn problems(&self) -> Vec<Problem> {
         let mut problems: Vec<Problem> = self.brokers.iter().flat_map(BrokerFacts::problems).collect();
@@ -258,6 +288,19 @@ mod tests {
         let condition = Condition { impairment: Some(Impairment::Stalled), ..Condition::default() };
         let stalled = BrokerFacts { id: 1, is_down: false, has_answered: false, condition };
         assert_eq!(stalled.faults(), [Fault::Impaired(Impairment::Stalled)]);
+    }
+
+    #[test]
+    fn records_that_were_set_aside_are_a_notice_and_no_problem() {
+        let condition = Condition { set_aside_files: 2, ..Condition::default() };
+        let keeper = BrokerFacts { id: 1, is_down: false, has_answered: true, condition };
+        let other = BrokerFacts { id: 2, condition: Condition::default(), ..keeper };
+        let facts =
+            ClusterFacts { has_controller: true, brokers: vec![keeper, other], ..ClusterFacts::default() };
+        assert_eq!((keeper.faults(), facts.problems()), (Vec::new(), Vec::new()));
+        let notices: Vec<_> =
+            facts.notices().into_iter().map(|notice| (notice.kind, notice.broker)).collect();
+        assert_eq!(notices, [("set-aside", 1)]);
     }
 
     #[test]

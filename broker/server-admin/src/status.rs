@@ -35,6 +35,8 @@ pub struct Status {
     cluster: Cluster,
     /// Why the cluster is not healthy, as `chronik cluster health` lists it.
     problems: Vec<health::Problem>,
+    /// What an administrator must know, although it does not make the cluster unhealthy.
+    notices: Vec<health::Notice>,
     /// The partitions with a leader whose state is unknown, since a broker in their ISR does not answer.
     unknown_partitions: usize,
     /// The voters that are known to have all committed metadata.
@@ -167,16 +169,16 @@ pub(super) fn silent_brokers(image: &MetadataImage, reports: &[BrokerReport]) ->
     silent.map(|facts| BrokerId(facts.id)).collect()
 }
 
-fn problems(
+fn cluster_facts(
     image: &MetadataImage,
     cluster: &Cluster,
     quorum: &Quorum,
     reports: &[BrokerReport],
     unknown_partitions: usize,
-) -> Vec<health::Problem> {
+) -> ClusterFacts {
     // Without a majority, nobody takes the place of a dead controller, and this broker still names it.
     let has_answered = |id: i32| !quorum.is_uncertain || reports.iter().any(|report| report.broker_id == id);
-    let facts = ClusterFacts {
+    ClusterFacts {
         has_controller: cluster.controller_id.is_some_and(has_answered),
         voters: Some(quorum.size(image)),
         brokers: broker_facts(image, reports),
@@ -184,8 +186,7 @@ fn problems(
         unknown_partitions,
         partitions_under_min_isr: cluster.partitions.under_min_isr,
         under_replicated_partitions: cluster.partitions.under_replicated,
-    };
-    facts.problems()
+    }
 }
 
 /// The reports of the brokers that answer.
@@ -233,9 +234,11 @@ pub async fn status(State(admin): State<Arc<Admin>>, uri: Uri) -> Result<Json<St
         attention.iter().filter(|(.., problem)| *problem == Some(Problem::Unknown)).count();
     let moves = partitions(&image, &silent).filter(|(_, _, p, _)| p.reassignment.is_some());
     let topics = || image.topics().filter(|topic| filter.has_topic(&topic.name));
+    let facts = cluster_facts(&image, &cluster, &quorum, &reports, unknown_partitions);
     let status = Status {
         broker_id: broker.config.broker_id.0,
-        problems: problems(&image, &cluster, &quorum, &reports, unknown_partitions),
+        problems: facts.problems(),
+        notices: facts.notices(),
         unknown_partitions,
         cluster,
         caught_up_voters: ids(&quorum.caught_up),

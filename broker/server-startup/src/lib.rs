@@ -18,6 +18,7 @@ pub mod placement;
 mod producers;
 mod restored;
 mod serving;
+mod set_aside;
 mod shutdown;
 mod summary;
 mod wal_setup;
@@ -178,6 +179,7 @@ async fn serve(
             return Ok(());
         }
     };
+    set_aside::update_count(&open.broker).await;
     admin.set_broker(&open.broker);
 
     // If the cluster is being restored from a backup in the tier, clients are not accepted until it has all its topics.

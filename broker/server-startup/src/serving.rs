@@ -12,7 +12,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::open::Open;
-use super::{certificates, producers};
+use super::{certificates, producers, set_aside};
 use crate::placement;
 
 /// How long clients are kept waiting while fenced logs are rebuilt.
@@ -56,6 +56,7 @@ impl Serving {
         tasks.spawn(broker.balance.clone().run());
         tasks.spawn(producers::expire(logs.clone(), broker.clone()));
         tasks.spawn(producers::limit(logs.clone(), broker.config.producer_memory_bytes));
+        tasks.spawn(set_aside::watch(broker.clone()));
         tasks.spawn(logs.clock().clone().watch(broker.config.data_dir.clone()));
         if let Some(watcher) = placement_watcher.take() {
             tasks.spawn(placement::watch(watcher));

@@ -288,6 +288,13 @@ spec:
           annotations:
             summary: "{{ "{{ $value }}" }} partition(s) of {{ "{{ $labels.pod }}" }} are not served because acknowledged records are damaged."
             description: The broker logs these fenced partitions when it starts. While it is stopped, `chronik wal fenced` lists them and can accept the loss.
+        - alert: ChronikRecordsSetAside
+          expr: chronik_set_aside_files > 0
+          labels:
+            severity: warning
+          annotations:
+            summary: "{{ "{{ $labels.pod }}" }} in {{ "{{ $labels.namespace }}" }}/{{ "{{ $labels.broker_cluster }}" }} has set aside records that may exist nowhere else."
+            description: They are in the directory set-aside/ of its data volume, and consumers do not get them. Read them with `chronik segment dump`, and remove the files when they are no longer needed.
         - alert: ChronikSegmentsDamaged
           expr: chronik_scrub_damaged_segments > 0
           labels:

@@ -288,6 +288,22 @@ tests:
               description: Audit lines were dropped because they came faster than they could be written. If a write has failed, the broker's log says why.
       - { eval_time: 30m, alertname: ChronikAuditLinesLost }
 
+  - name: records that are set aside, until their files are removed
+    interval: 1m
+    input_series:
+      - series: chronik_set_aside_files{namespace="shop",broker_cluster="main",pod="main-1"}
+        values: 0+0x10 2+0x10 0+0x10
+    alert_rule_test:
+      - { eval_time: 10m, alertname: ChronikRecordsSetAside }
+      - eval_time: 12m
+        alertname: ChronikRecordsSetAside
+        exp_alerts:
+          - exp_labels: { severity: warning, namespace: shop, broker_cluster: main, pod: main-1 }
+            exp_annotations:
+              summary: main-1 in shop/main has set aside records that may exist nowhere else.
+              description: They are in the directory set-aside/ of its data volume, and consumers do not get them. Read them with `chronik segment dump`, and remove the files when they are no longer needed.
+      - { eval_time: 30m, alertname: ChronikRecordsSetAside }
+
   - name: clusters of one name have their own namespaces, not the operator's
     interval: 1m
     input_series:

@@ -79,6 +79,8 @@ pub struct Metrics {
     pub replica_lag: Gauge,
     /// Partitions that are not served because records were lost.
     pub partitions_fenced: Gauge,
+    /// The files with records that this broker has set aside. The broker's condition has this value, too.
+    pub set_aside_files: Gauge,
     /// The age of the oldest unfinished write, in whole seconds.
     pub disk_write_age: Gauge,
     /// 1 while the age of that write exceeds `chronik.disk.stall.timeout.ms`, otherwise 0.
@@ -180,6 +182,7 @@ impl Metrics {
             partitions_offline: Gauge::default(),
             replica_lag: Gauge::default(),
             partitions_fenced: Gauge::default(),
+            set_aside_files: Gauge::default(),
             disk_write_age: Gauge::default(),
             disk_stalled: Gauge::default(),
             metadata_offset: Gauge::default(),
@@ -301,6 +304,7 @@ impl Metrics {
                 &self.replica_lag,
             ),
             ("partitions_fenced", "Partitions not served because records were lost", &self.partitions_fenced),
+            ("set_aside_files", "Files with records that this broker has set aside", &self.set_aside_files),
             ("disk_write_age_seconds", "Age of the oldest unfinished write to a disk", &self.disk_write_age),
             (
                 "disk_stalled",

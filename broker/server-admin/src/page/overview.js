@@ -45,7 +45,7 @@ function rates(status, filter) {
   };
 }
 
-function verdict({ problems, reports, links }) {
+function verdict({ problems, notices, reports, links }) {
   const has = (kind) => problems.some((problem) => problem.kind === kind);
   if (has("no-controller")) return badge("bad", "No controller");
   if (has("offline")) return badge("bad", "Partitions offline");
@@ -53,10 +53,16 @@ function verdict({ problems, reports, links }) {
   if (has("fenced-partitions")) return badge("bad", "Records lost");
   if (has("under-min-isr")) return badge("bad", "Too few replicas in sync");
   if (problems.length) return badge("warn", "Degraded");
+  if (notices.some(({ kind }) => kind === "set-aside")) return badge("warn", "Records set aside");
   if (reports.some(({ isDiskSaturated }) => isDiskSaturated)) return badge("warn", "Disk at its limit");
   if (reports.some(({ tier }) => tier?.error || tier?.isBehind)) return badge("warn", "Tier needs attention");
   if (links.some(({ problem }) => problem)) return badge("warn", "Link needs attention");
   return badge("good", "All in sync");
+}
+
+function showNotices({ notices }) {
+  const paragraphs = notices.map(({ message }) => element("p", "notice", `${capitalised(message)}.`));
+  document.getElementById("notices").replaceChildren(...paragraphs);
 }
 
 function showUnoptimised({ reports }) {
@@ -300,7 +306,7 @@ export function show(status, filter) {
   const note = missing.length ? span("warn", ` · no report from broker ${list(missing.map(({ id }) => id))}`) : "";
   document.getElementById("source").replaceChildren(`Cluster ${cluster.clusterId}, as broker ${brokerId} sees it`, note);
   document.getElementById("verdict").replaceChildren(verdict(status));
-  const parts = [showUnoptimised, showSaturated, showTiles, showCauses, showBrokers, showCommit, showTier, showLinks, showBalance, showPartitions, showLists];
+  const parts = [showNotices, showUnoptimised, showSaturated, showTiles, showCauses, showBrokers, showCommit, showTier, showLinks, showBalance, showPartitions, showLists];
   for (const part of parts) part(status, rate, filter);
 }
 

@@ -184,6 +184,7 @@ impl Broker {
         Condition {
             impairment: observed.or(recorded.impairment),
             fenced_partitions: self.logs.partitions_fenced(),
+            set_aside_files: self.metrics.set_aside_files.get() as usize,
             ..recorded
         }
     }

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use chronik_client::ClientError;
-use chronik_logic_data::health::Problem;
+use chronik_logic_data::health::{Notice, Problem};
 use chronik_logic_data::units;
 use clap::Args;
 use serde_json::json;
@@ -39,6 +39,7 @@ pub struct HealthArgs {
 #[derive(Default)]
 struct Health {
     problems: Vec<Problem>,
+    notices: Vec<Notice>,
     brokers: usize,
     partitions: usize,
 }
@@ -51,12 +52,18 @@ impl Health {
     fn print(&self, as_json: bool, out: &mut impl Write) -> Result<()> {
         let is_healthy = self.problems.is_empty();
         if as_json {
-            writeln!(out, "{:#}", json!({ "healthy": is_healthy, "problems": self.problems }))?;
-        } else if is_healthy {
+            let health = json!({ "healthy": is_healthy, "problems": self.problems, "notices": self.notices });
+            return Ok(writeln!(out, "{health:#}")?);
+        }
+
+        if is_healthy {
             let (brokers, partitions) = (count(self.brokers, "broker"), count(self.partitions, "partition"));
             writeln!(out, "Healthy: {brokers} running, {partitions} in sync.")?;
         } else {
             self.problems.iter().try_for_each(|problem| writeln!(out, "{}", problem.message))?;
+        }
+        for notice in &self.notices {
+            writeln!(out, "NOTICE: {}", notice.message)?;
         }
         Ok(())
     }
@@ -117,5 +124,5 @@ async fn check(server: &Server, args: &HealthArgs, limit: Duration) -> Result<He
         let message = format!("the cluster has {brokers} of {wanted} brokers");
         problems.push(Problem { kind: "too-few-brokers", broker: None, message });
     }
-    Ok(Health { problems, brokers, partitions: status.partitions })
+    Ok(Health { problems, notices: facts.notices(), brokers, partitions: status.partitions })
 }

@@ -188,7 +188,7 @@ impl Status {
     }
 
     fn state(&self, facts: BrokerFacts) -> String {
-        let Condition { impairment, is_drained, fenced_partitions } = facts.condition;
+        let Condition { impairment, is_drained, fenced_partitions, .. } = facts.condition;
         let state = match facts.faults().first() {
             Some(Fault::Down) => "fenced",
             Some(Fault::Silent) => "silent",
@@ -277,6 +277,10 @@ impl Status {
         problems
     }
 
+    fn notices(&self) -> Vec<String> {
+        self.facts().notices().into_iter().map(|notice| notice.message).collect()
+    }
+
     /// The topics that would not survive the loss of a broker. Those that need all their replicas in sync are known only from an
     /// admin server, since reading each topic's settings would be slow.
     fn topics_at_risk(&self) -> Vec<String> {
@@ -328,6 +332,7 @@ impl Status {
             "controller": self.controller(),
             "problems": self.problems(),
             "fenced_replicas": self.fences.iter().map(FenceReport::to_string).collect::<Vec<_>>(),
+            "notices": self.notices(),
             "risks": self.risks(),
             // Scripts depend on these names.
             "nodes": self.brokers("NODE").json(),
@@ -355,11 +360,12 @@ impl Status {
         self.show_partitions(out)?;
 
         // Only the first line of each list has the heading.
-        for (at, risk) in self.risks().iter().enumerate() {
-            writeln!(out, "{:12}{risk}", if at == 0 { "At risk" } else { "" })?;
-        }
-        for (at, problem) in self.problems().iter().enumerate() {
-            writeln!(out, "{:12}{problem}", if at == 0 { "Problems" } else { "" })?;
+        for (heading, lines) in
+            [("At risk", self.risks()), ("Problems", self.problems()), ("Notices", self.notices())]
+        {
+            for (at, line) in lines.iter().enumerate() {
+                writeln!(out, "{:12}{line}", if at == 0 { heading } else { "" })?;
+            }
         }
 
         writeln!(out)?;

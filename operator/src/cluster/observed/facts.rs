@@ -138,6 +138,7 @@ impl Facts {
             fenced_partitions: answer
                 .and_then(|answer| answer.partitions.fenced.try_into().ok())
                 .unwrap_or(0),
+            ..Condition::default()
         });
         BrokerFacts { id, is_down: member.fenced, has_answered: self.responds(id), condition }.faults()
     }
