@@ -331,3 +331,37 @@ async fn a_wal_file_without_a_header_stops_the_start_until_it_is_moved() -> Resu
     admin.cluster.start(1)?;
     admin.expect_records(&["<in a segment>", "<after the loss>"]).await
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_torn_tail_is_logged_kept_and_shown_by_wal_verify() -> Result<()> {
+    const VERIFY: &str = r#"chronik wal verify "$DATA/wal""#;
+    let mut admin = Administrator::after_restart([]).await?;
+    admin.write("<last>").await?;
+    admin.cluster.kill(1);
+    ensure!(admin.shell(VERIFY)?.contains("intact: no acknowledged records are damaged"));
+
+    // The seal, if it was written, is the next block.
+    let (file, at) = find(admin.wal_files()?, "<last>")?;
+    flip_at(&file, at)?;
+    std::fs::File::options().write(true).open(file)?.write_all_at(&[0; 4096], at.next_multiple_of(4096))?;
+    let check = |admin: &Administrator, outcome: &str| {
+        let said = admin.shell(VERIFY)?;
+        ensure!(said.contains("-0 offsets 1 to 1") && said.contains(outcome), "{said}");
+        ensure!(!said.contains("intact") && !said.contains("failed"), "{said}");
+        Ok(())
+    };
+    check(&admin, "the next start cuts it off")?;
+
+    admin.cluster.start(1)?;
+    admin.expect_records(&["<in a segment>"]).await?;
+    let log = admin.cluster.log(1);
+    let warnings = Vec::from_iter(log.lines().filter(|line| line.contains("has a torn tail")));
+    ensure!(
+        matches!(warnings[..], [line] if line.contains("WARN") && line.contains("-0 offsets 1 to 1")),
+        "{log}"
+    );
+
+    admin.cluster.kill(1);
+    check(&admin, "a start has cut it off, and kept it in")?;
+    find(admin.data().join("wal/torn-tails").read_dir()?.flatten().map(|file| file.path()), "last>").map(drop)
+}
