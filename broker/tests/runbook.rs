@@ -365,3 +365,26 @@ async fn a_torn_tail_is_logged_kept_and_shown_by_wal_verify() -> Result<()> {
     check(&admin, "a start has cut it off, and kept it in")?;
     find(admin.data().join("wal/torn-tails").read_dir()?.flatten().map(|file| file.path()), "last>").map(drop)
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn wal_verify_shows_a_torn_tail_of_the_metadata_log() -> Result<()> {
+    let mut admin = Administrator::after_restart([]).await?;
+    // The checkpoint of the records is then beyond the end of the metadata log.
+    admin.write(&"x".repeat(900_000)).await?;
+    admin.cluster.running.remove(&1).unwrap().stop()?;
+    admin.cluster.start(1)?;
+    topic(&mut admin.cluster.client().await?, "the-last-topic", &[]).await?;
+    admin.cluster.kill(1);
+
+    let files = admin.data().join("metadata").read_dir()?.flatten().map(|file| file.path());
+    let is_of_log = |path: &PathBuf| path.extension().is_some_and(|extension| extension == "wal");
+    let (file, at) = find(files.filter(is_of_log), "the-last-topic")?;
+    std::fs::File::options().write(true).open(file)?.write_all_at(&[0; 100_000], at)?;
+    let said = admin.shell(r#"chronik wal verify "$DATA/metadata""#)?;
+    ensure!(said.contains("torn tail: positions") && said.contains("metadata entry"), "{said}");
+
+    admin.cluster.start(1)?;
+    ensure!(admin.cluster.log(1).contains("It names metadata entry"));
+    ensure!(admin.data().join("metadata/torn-tails").read_dir()?.count() == 2);
+    Ok(())
+}

@@ -171,7 +171,8 @@ fn replay<T>(
     Ok((result, replayed))
 }
 
-fn read_checkpoint(dir: &Path) -> Result<WalPosition, DiskWalError> {
+/// The position at which replay of the log in `dir` begins.
+pub fn read_checkpoint(dir: &Path) -> Result<WalPosition, DiskWalError> {
     let path = dir.join(CHECKPOINT);
     let found =
         durable::read(dir, CHECKPOINT).map_err(|source| DiskWalError::Io { path: path.clone(), source })?;

@@ -36,7 +36,7 @@ mod store;
 mod waiting;
 mod wal;
 
-pub use disk::{DiskWal, DiskWalError};
+pub use disk::{DiskWal, DiskWalError, read_checkpoint};
 pub use founding::is_founder;
 pub use inspection::{Dirs, DiskReport, Disks, InspectError, Mismatch, StoppedDisk};
 pub use joining::{CurrentSeeds, JoinError, Seeds, join_cluster};

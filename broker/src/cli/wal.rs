@@ -61,7 +61,7 @@ enum WalCommand {
     },
     /// Check whether a broker could recover a write-ahead log; changes nothing
     Verify {
-        /// WAL directory, such as DATA/wal
+        /// WAL directory, such as DATA/wal or DATA/metadata
         dir: PathBuf,
         /// Data directory with the checkpoint [default: the parent of the WAL directory]
         #[arg(long)]
@@ -317,12 +317,23 @@ fn lines_of_hole(hole: &Hole, remains: &Remains) -> Vec<String> {
     lines
 }
 
+/// Where a start would begin to replay the log in `dir`.
+fn checkpoint_of(dir: &Path, data_dir: Option<&Path>) -> Result<Option<WalPosition>> {
+    let Some(data_dir) = data_dir else { return Ok(None) };
+    // The metadata log has the id of the data directory, and a checkpoint of its own.
+    if let Ok(Some(data)) = identity::load(data_dir)
+        && data.disk_uuid == wal_of(dir)?
+    {
+        return Ok(Some(chronik_cluster_quorum::read_checkpoint(dir)?));
+    }
+    Ok(checkpoints::read(data_dir)?.map(|checkpoint| checkpoint.position))
+}
+
 /// Reads the log as a broker's recovery would, and fails if acknowledged records are damaged.
 fn verify(dir: &Path, data_dir: Option<&Path>, out: &mut impl Write) -> Result<()> {
     let is_data_dir_given = data_dir.is_some();
     let data_dir = data_dir.or_else(|| dir.parent());
-    let checkpoint =
-        data_dir.map(checkpoints::read).transpose()?.flatten().map(|checkpoint| checkpoint.position);
+    let checkpoint = checkpoint_of(dir, data_dir)?;
     let mut has_bypassed_runs = false;
     let mut damage = Vec::new();
     let recovered = walk(dir, checkpoint, &mut |event| {

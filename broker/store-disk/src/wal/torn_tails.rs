@@ -154,7 +154,7 @@ pub(super) fn warn(name: &str, tail: &TornTail) {
         from = tail.positions.start.0,
         to = tail.positions.end.0,
         "the write-ahead log has a torn tail, which is cut off. After a power failure, that is a write that was never \
-         acknowledged. Otherwise the disk may have damaged acknowledged records: see `chronik wal verify`. {content}"
+         acknowledged. Otherwise the disk may have damaged acknowledged data: see `chronik wal verify`. {content}"
     );
     for more in lines {
         tracing::warn!(wal = name, "the torn tail also names {more}");
