@@ -45,7 +45,6 @@ fn append_in_one_group(storage: &mut TestStorage, batches: &[(TopicIdPartition, 
     let waiting = |profile: &WalProfile| WalProfile {
         policy: PolicyKind::Fixed,
         max_delay_us: 60_000_000,
-        max_group_records: batches.len() as u64,
         ..profile.clone()
     };
     disk.wal.set_profiles(usual.iter().map(waiting).collect());
@@ -54,12 +53,9 @@ fn append_in_one_group(storage: &mut TestStorage, batches: &[(TopicIdPartition, 
         let batch = BatchBuilder::new().record(0, None, Some(value.as_bytes())).build();
         storage.append(&storage.partition(*id).unwrap(), &batch.into()).unwrap();
     }
-    while batches.iter().any(|(id, _)| {
-        storage.partition(*id).unwrap().high_watermark() < storage.reader(*id).offsets().log_end
-    }) {
-        std::thread::yield_now();
-    }
     disk.wal.set_profiles(usual);
+    // The first of these entries may still join the group.
+    storage.settle();
     storage.settle();
 }
 
