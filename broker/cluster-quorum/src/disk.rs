@@ -109,7 +109,7 @@ impl DiskWal {
         };
 
         let (recovering, replayed) =
-            replay(dir, |sink| recover(options, checkpoint, sink), |log| &log.recovered)?;
+            replay(dir, |sink| recover(options, checkpoint.into(), sink), |log| &log.recovered)?;
         let wal = recovering.start(Arc::new(Observer(metrics)))?;
         Ok((Arc::new(DiskWal { wal, dir: dir.to_path_buf() }), replayed))
     }
@@ -128,7 +128,8 @@ impl DiskWal {
 /// The entries of the log in `dir`. Writes nothing.
 pub fn inspect(dir: &Path, id: DiskUuid) -> Result<Vec<Replayed>, DiskWalError> {
     let checkpoint = read_checkpoint(dir)?;
-    let (_, replayed) = replay(dir, |sink| wal::inspect(dir, id, checkpoint, sink), |recovered| recovered)?;
+    let (_, replayed) =
+        replay(dir, |sink| wal::inspect(dir, id, checkpoint.into(), sink), |recovered| recovered)?;
     Ok(replayed)
 }
 

@@ -138,7 +138,7 @@ fn wal_of(dir: &Path) -> Result<DiskUuid> {
 fn walk(dir: &Path, checkpoint: Option<WalPosition>, sink: &mut dyn FnMut(Event<'_>)) -> Result<Recovered> {
     let wal = wal_of(dir)?;
     let mut media = DirMedia::open(dir)?;
-    Ok(recover(&mut media, wal, checkpoint, PlantedBugs::default(), sink)?)
+    Ok(recover(&mut media, wal, checkpoint.map(Into::into), PlantedBugs::default(), sink)?)
 }
 
 /// How much `chronik wal inspect` lists.

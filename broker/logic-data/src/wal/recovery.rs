@@ -237,6 +237,21 @@ pub enum RecoveryError {
     Unidentified { slot: u32 },
 }
 
+/// What a checkpoint knows about its log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Checkpointed {
+    /// What comes before this position is not needed.
+    pub position: WalPosition,
+    /// The greatest position that the checkpoint mentions. The log was durable up to there, and must not use those positions again.
+    pub durable: WalPosition,
+}
+
+impl From<WalPosition> for Checkpointed {
+    fn from(position: WalPosition) -> Checkpointed {
+        Checkpointed { position, durable: position }
+    }
+}
+
 /// Walks the log from `checkpoint` to its end. Without a checkpoint it begins with the oldest file; tools use that.
 /// For a log whose files were never recycled pass position 0, so that a missing first file is detected.
 ///
@@ -245,7 +260,7 @@ pub enum RecoveryError {
 pub fn recover(
     media: &mut dyn Media,
     wal: DiskUuid,
-    checkpoint: Option<WalPosition>,
+    checkpoint: Option<Checkpointed>,
     bugs: PlantedBugs,
     sink: &mut dyn FnMut(Event<'_>),
 ) -> Result<Recovered, RecoveryError> {
@@ -305,7 +320,7 @@ impl<'a> Walk<'a> {
     fn open(
         media: &'a mut dyn Media,
         wal: DiskUuid,
-        checkpoint: Option<WalPosition>,
+        checkpoint: Option<Checkpointed>,
         bugs: PlantedBugs,
     ) -> Result<Walk<'a>, RecoveryError> {
         let IdentifiedFiles { known: mut files, blank } = identify_files(media, wal)?;
@@ -320,13 +335,14 @@ impl<'a> Walk<'a> {
             window.set_limits(&mut files);
         }
 
-        let start = checkpoint.unwrap_or_else(|| oldest_position(&files));
+        let Checkpointed { position: start, durable } =
+            checkpoint.unwrap_or_else(|| oldest_position(&files).into());
         // A checkpoint may point into a group, but groups are read as a whole.
         let first_file = files.iter().find(|f| f.header.base <= start && start < f.limit);
         let at = first_file.and_then(|f| window.group_containing(f, start)).unwrap_or(start);
 
-        // That group was durable to the end of its block at least. If its file is lost, the log must not end within the block.
-        let block_end = WalPosition(start.0.checked_next_multiple_of(BLOCK as u64).unwrap_or(start.0));
+        // A group is durable to the end of its block at least. If its file is lost, the log must not end within the block.
+        let block_end = WalPosition(durable.0.checked_next_multiple_of(BLOCK as u64).unwrap_or(durable.0));
         let mut durable = files.iter().map(|f| f.header.durable).fold(block_end, WalPosition::max);
         if let Some(newest) = files.last().filter(|newest| window.has_lost_its_end(newest)) {
             // The log then continues beyond any position that a checkpoint may remember.

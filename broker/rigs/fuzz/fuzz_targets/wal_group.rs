@@ -83,7 +83,7 @@ fn run(data: &[u8]) {
     file.truncate(file_bytes as usize);
     let mut replay = Replay::new(Checkpoint::default(), 100);
     let recovered =
-        recover(&mut Memory(file), wal, Some(WalPosition(0)), PlantedBugs::default(), &mut |e| match e {
+        recover(&mut Memory(file), wal, Some(WalPosition(0).into()), PlantedBugs::default(), &mut |e| match e {
             Event::Group(group) => replay.group(&group, &mut |_| None, &mut &[][..]),
             Event::Hole(hole, remains) => replay.hole(hole, remains, &mut |_| None, &mut &[][..]),
         })

@@ -7,12 +7,12 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use chronik_base_protocol::ids::{DiskUuid, TopicIdPartition, WalPosition};
+use chronik_base_protocol::ids::{DiskUuid, TopicIdPartition};
 use chronik_logic_data::log::{LogError, ProducerBudget};
 use chronik_logic_data::reports::LogEnd;
 use chronik_logic_data::store::checkpoint::SegmentState;
 use chronik_logic_data::store::replay::{Replay, Replayed, SegmentFiles};
-use chronik_logic_data::wal::recovery::{Event, Recovered};
+use chronik_logic_data::wal::recovery::{Checkpointed, Event, Recovered};
 use thiserror::Error;
 
 use crate::logs::PRODUCERS_MAX;
@@ -155,14 +155,20 @@ impl SegmentFiles for DataFiles<'_> {
 fn replay<T>(
     data_dir: &Path,
     ReplayMemory { producers, cache_bytes }: ReplayMemory,
-    read: impl FnOnce(WalPosition, &mut dyn FnMut(Event<'_>)) -> Result<T, WalError>,
+    read: impl FnOnce(Checkpointed, &mut dyn FnMut(Event<'_>)) -> Result<T, WalError>,
     recovered: fn(&T) -> &Recovered,
 ) -> Result<(T, RecoveredPartitions), OpenError> {
     let path = data_dir.join(CHECKPOINT_FILE);
     let checkpoint = checkpoints::read(data_dir)?;
     let has_checkpoint = checkpoint.is_some();
     let checkpoint = checkpoint.unwrap_or_default();
-    let position = checkpoint.position;
+    // Replay skips a partition's entries before its last truncation. If the log continued at an earlier position, because its
+    // end was lost, the next replay would skip new records.
+    let truncations = checkpoint.partitions.values().map(|partition| partition.truncated_at);
+    let position = Checkpointed {
+        position: checkpoint.position,
+        durable: truncations.fold(checkpoint.position, Ord::max),
+    };
 
     let mut replay = Replay::new(checkpoint, PRODUCERS_MAX);
     // The bytes replayed since the number of known producers was last checked against the budget `producers`.

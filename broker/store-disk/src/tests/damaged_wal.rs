@@ -7,11 +7,14 @@ use std::path::{Path, PathBuf};
 
 use chronik_base_protocol::ids::{TopicIdPartition, WalPosition};
 use chronik_base_protocol::record_batch::BatchBuilder;
+use chronik_logic_data::feature_level::FEATURE_LEVEL;
 use chronik_logic_data::flow::profile::{PolicyKind, WalProfile};
 use chronik_logic_data::log::FirstBatch;
 use chronik_logic_data::wal::format::BLOCK;
 
+use crate::directory::durable;
 use crate::testing::{Obstacles, TestStorage};
+use crate::upkeep::checkpoints;
 use crate::wal::{files, header_backups, torn_tails};
 
 const NEEDLE: &[u8] = b"needle";
@@ -93,6 +96,25 @@ fn damage_to_one_batch_costs_no_other_batch_of_its_group() {
     for value in ["before", "after", "one", "two"] {
         assert!(segments.iter().any(|path| position_in(path, value.as_bytes()).is_some()), "{value}");
     }
+}
+
+#[test]
+fn a_log_that_ends_before_a_checkpointed_truncation_has_lost_records() {
+    let mut storage = TestStorage::new();
+    storage.may_be_fenced = true;
+    let id = storage.create_topic("t");
+    append(&mut storage, id, NEEDLE);
+
+    // The groups up to the truncation read as zeros.
+    let truncated_at = WalPosition(storage.delivered().0 + 8 * BLOCK as u64);
+    storage.restart_after(|data_dir| {
+        let mut checkpoint = checkpoints::read(data_dir).unwrap().unwrap();
+        checkpoint.partitions.get_mut(&id).unwrap().truncated_at = truncated_at;
+        durable::replace(data_dir, checkpoints::CHECKPOINT_FILE, &checkpoint.encode(FEATURE_LEVEL)).unwrap();
+    });
+    assert!(storage.partition(id).unwrap().status().fenced().is_some());
+    storage.settle();
+    assert!(storage.delivered() > truncated_at);
 }
 
 #[test]

@@ -43,7 +43,7 @@ use chronik_logic_data::wal::commit::Tally;
 use chronik_logic_data::wal::format::{self, Item, VERSION_WITH_BYPASS};
 use chronik_logic_data::wal::headers::FileState;
 use chronik_logic_data::wal::pool::Pool;
-use chronik_logic_data::wal::recovery::{self, Event, PlantedBugs, Recovered, RecoveryError};
+use chronik_logic_data::wal::recovery::{self, Checkpointed, Event, PlantedBugs, Recovered, RecoveryError};
 pub use engine::Engine;
 pub use inbox::Inbox;
 pub use media::DirMedia;
@@ -156,14 +156,14 @@ pub struct Recovering {
 /// from it cannot be lost.
 pub fn recover(
     options: WalOptions,
-    checkpoint: WalPosition,
+    checkpoint: Checkpointed,
     sink: &mut dyn FnMut(Event<'_>),
 ) -> Result<Recovering, WalError> {
     sync_files(&options.dir)?;
     let (recovered, mut damaged) = read_files(&options.dir, options.id, checkpoint, sink)?;
     damaged.extend(recovered.holes.iter().filter_map(|hole| hole.place).map(|(slot, _)| slot));
     damaged.extend(recovered.damaged_files().map(|file| file.slot));
-    Ok(Recovering { options, checkpoint, recovered, damaged })
+    Ok(Recovering { options, checkpoint: checkpoint.position, recovered, damaged })
 }
 
 /// After a kill, the page cache may have groups that the disk lacks. Once they are served, a power failure must not take them.
@@ -179,7 +179,7 @@ fn sync_files(dir: &Path) -> Result<(), WalError> {
 pub fn inspect(
     dir: &Path,
     id: DiskUuid,
-    checkpoint: WalPosition,
+    checkpoint: Checkpointed,
     sink: &mut dyn FnMut(Event<'_>),
 ) -> Result<Recovered, WalError> {
     read_files(dir, id, checkpoint, sink).map(|(recovered, _)| recovered)
@@ -189,7 +189,7 @@ pub fn inspect(
 fn read_files(
     dir: &Path,
     id: DiskUuid,
-    checkpoint: WalPosition,
+    checkpoint: Checkpointed,
     sink: &mut dyn FnMut(Event<'_>),
 ) -> Result<(Recovered, Vec<u32>), WalError> {
     let mut media = at(dir, DirMedia::open(dir))?;

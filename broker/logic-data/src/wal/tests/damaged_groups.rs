@@ -34,7 +34,7 @@ fn write_group(mut log: Log, filling: u8) -> Disk {
 fn lost_partitions(media: &mut dyn Media, checkpoint: u64) -> Vec<i32> {
     let mut lost = Vec::new();
     let recovered =
-        recover(media, WAL, Some(WalPosition(checkpoint)), PlantedBugs::default(), &mut |event| {
+        recover(media, WAL, Some(WalPosition(checkpoint).into()), PlantedBugs::default(), &mut |event| {
             if let Event::Hole(hole, remains) = event {
                 let parts = divide(hole.named.as_ref().unwrap(), remains);
                 lost.extend(parts.iter().filter(|part| !part.is_intact).map(|part| part.item.tp.partition));

@@ -23,7 +23,7 @@ fn damaged_files(r: &Recovered) -> Vec<(u32, FileState)> {
 }
 
 fn recovered_from(disk: &mut Disk, checkpoint: Option<WalPosition>) -> Recovered {
-    recover(disk, WAL, checkpoint, PlantedBugs::default(), &mut |_| {}).unwrap()
+    recover(disk, WAL, checkpoint.map(Into::into), PlantedBugs::default(), &mut |_| {}).unwrap()
 }
 
 #[test]
@@ -125,7 +125,8 @@ fn a_log_that_continues_in_a_file_without_a_header_or_a_backup_is_refused() {
         for (filling, blocks) in [(0, 2), (0xFF, 2), (0, 5), (0xFF, 5)] {
             let mut disk = Disk(log.disk.0.clone(), backups.clone());
             disk.write(newest.slot, 0, &vec![filling; blocks * BLOCK]);
-            let result = recover(&mut disk, WAL, Some(newest.base), PlantedBugs::default(), &mut |_| {});
+            let result =
+                recover(&mut disk, WAL, Some(newest.base.into()), PlantedBugs::default(), &mut |_| {});
             assert!(matches!(result, Err(RecoveryError::Unidentified { slot }) if slot == newest.slot));
         }
     }
@@ -138,7 +139,8 @@ fn a_single_group_in_a_file_without_a_header_or_a_backup_is_not_dropped() {
     log.drain();
     log.disk.write(0, 0, &[0; 2 * BLOCK]);
 
-    let result = recover(&mut log.disk, WAL, Some(WalPosition(0)), PlantedBugs::default(), &mut |_| {});
+    let result =
+        recover(&mut log.disk, WAL, Some(WalPosition(0).into()), PlantedBugs::default(), &mut |_| {});
     assert!(matches!(result, Err(RecoveryError::Unidentified { slot: 0 })));
 }
 

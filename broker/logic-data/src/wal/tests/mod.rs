@@ -136,7 +136,7 @@ impl Log {
 
 fn recovered(disk: &mut Disk, bugs: PlantedBugs) -> (Recovered, Vec<(i32, i64, i64)>) {
     let mut runs = Vec::new();
-    let r = recover(disk, WAL, Some(WalPosition(0)), bugs, &mut |event| {
+    let r = recover(disk, WAL, Some(WalPosition(0).into()), bugs, &mut |event| {
         if let Event::Group(g) = event {
             for item in g.items {
                 assert_eq!(g.body(item).len(), item.body_len as usize);
@@ -372,7 +372,7 @@ fn a_checkpoint_within_a_group_begins_with_that_group() {
     for (n, run) in runs.iter().enumerate() {
         let mut found = Vec::new();
         let recovered =
-            recover(&mut log.disk, WAL, Some(run.position), PlantedBugs::default(), &mut |event| {
+            recover(&mut log.disk, WAL, Some(run.position.into()), PlantedBugs::default(), &mut |event| {
                 if let Event::Group(g) = event {
                     found.extend(g.items.iter().map(|item| (item.tp, item.first)));
                 }

@@ -30,7 +30,8 @@ fn idle_log() -> Disk {
 
 /// The blocks of the torn tail, and the partitions and first offsets that it names.
 fn torn_tail(media: &mut dyn Media) -> Option<(u64, Vec<(i32, i64)>)> {
-    let recovered = recover(media, WAL, Some(WalPosition(0)), PlantedBugs::default(), &mut |_| {}).unwrap();
+    let recovered =
+        recover(media, WAL, Some(WalPosition(0).into()), PlantedBugs::default(), &mut |_| {}).unwrap();
     assert_eq!(recovered.holes, []);
     let tail = recovered.torn_tail?;
     assert_eq!(tail.positions.start, recovered.end);
