@@ -42,6 +42,20 @@ pub struct Quorum {
     pub replicas: Vec<QuorumReplica>,
 }
 
+impl Quorum {
+    /// The replica on the disk that a node runs on. After a replacement, the node's previous disk is listed too, until it
+    /// has lost its vote. That one lacks the newest entries.
+    pub fn replica_of(&self, id: i32) -> Option<&QuorumReplica> {
+        let replicas = self.replicas.iter().filter(|replica| replica.id == id);
+        replicas.min_by_key(|replica| (replica.lag.unwrap_or(i64::MAX), replica.votes))
+    }
+
+    /// The voters whose nodes still run on their disks.
+    pub fn present_voters(&self) -> impl Iterator<Item = &QuorumReplica> {
+        self.replicas.iter().filter(|replica| replica.votes && self.replica_of(replica.id) == Some(*replica))
+    }
+}
+
 /// A replica of the metadata log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct QuorumReplica {

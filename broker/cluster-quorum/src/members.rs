@@ -18,7 +18,7 @@ use openraft::{ChangeMembers, RaftMetrics};
 use tokio::task::JoinSet;
 
 use super::MetadataStore;
-use super::store::{is_former, is_replaced};
+use super::store::{is_former, is_gone};
 
 /// How often the members are checked.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -120,8 +120,7 @@ async fn silent_members(
 fn retired_members(membership: &Membership, image: &MetadataImage) -> BTreeSet<NodeId> {
     let mut retired = BTreeSet::new();
     for (&id, voter) in membership.nodes() {
-        let is_gone = is_replaced(image, broker_id(id), voter.disk_uuid) || is_former(image, id, voter);
-        if is_gone && membership.voter_ids().all(|voter| voter != id) {
+        if is_gone(image, id, voter) && membership.voter_ids().all(|voter| voter != id) {
             retired.insert(id);
         }
     }

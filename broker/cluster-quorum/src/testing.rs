@@ -8,7 +8,7 @@ use chronik_base_protocol::ids::{BrokerId, DiskUuid, Uuid};
 use chronik_cluster_peer::metrics::PeerMetrics;
 use chronik_cluster_peer::slow_link::SlowLink;
 use chronik_cluster_peer::{Introduction, PEER_LISTENER, Peers};
-use chronik_logic_controller::{BrokerAnswer, BrokerRequest, Join, Registration};
+use chronik_logic_controller::{BrokerAnswer, BrokerRequest, DiskDelay, Join, Registration};
 use chronik_logic_data::feature_level::FEATURE_LEVEL;
 use chronik_logic_data::metadata::{Listener, LocalConfig, MetadataRecord, SecurityProtocol};
 use openraft::async_runtime::WatchReceiver;
@@ -38,6 +38,8 @@ pub struct Node {
     /// If set, the others reach it over a `link` of this rate.
     pub(crate) link_bytes_per_second: Option<usize>,
     pub(crate) link: Option<SlowLink>,
+    /// What its heartbeats say of its disk from the start.
+    pub(crate) disk_delay: DiskDelay,
     pub metrics: PeerMetrics,
 }
 
@@ -72,6 +74,7 @@ impl Node {
             running: None,
             link_bytes_per_second: None,
             link: None,
+            disk_delay: DiskDelay::default(),
             metrics: PeerMetrics::default(),
         }
     }
@@ -160,6 +163,7 @@ impl Node {
         let BrokerAnswer::Registered(epoch) = registered else { panic!("{registered:?}") };
         assert_eq!(store.image().broker(broker_id).unwrap().broker_epoch, epoch, "it sees its own change");
         peers.introduce(|me| me.broker_epoch = Some(epoch));
+        controller.report_disk(self.disk_delay);
         controller.registered(epoch);
         controller.unfenced().await;
         self.running = Some(Running { peers, store, controller, serving });

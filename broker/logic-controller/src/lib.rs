@@ -90,6 +90,7 @@ pub use restore::{brokers_awaited, restore_steps, resume_cleanup, undelete_topic
 pub use sessions::backoff::Backoff;
 pub use sessions::fitness::DiskDelay;
 pub use sessions::probes::Probes;
+pub use sessions::reach::VoterSets;
 pub use sessions::{HEARTBEAT_MS, Heartbeat, HeartbeatAnswer, Phase, PlanningPause, Sessions};
 pub use topics::configs::{
     ResourceResults, alter_configs, config_resource, incremental_alter_configs, resource_type,

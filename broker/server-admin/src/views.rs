@@ -60,6 +60,10 @@ pub struct Cluster {
     /// Metadata log entries that are applied but not yet part of the image used for this response.
     pub metadata_lag: u64,
     pub brokers: Vec<ClusterBroker>,
+    /// The number of voters whose disks were replaced or restored. No broker has their votes, but they count for the size of
+    /// a majority.
+    #[serde(default)]
+    pub replaced_voters: usize,
     pub topics: usize,
     pub partitions: PartitionCounts,
     /// The first ten topics with partitions at risk, internal ones last.
@@ -192,6 +196,7 @@ impl Cluster {
                 .collect(),
             restored_at_ms: image.tier().restore.as_ref().and_then(|restore| restore.at_ms),
             safe_defaults: image.has_safe_defaults(),
+            replaced_voters: broker.metadata.known_quorum().replaced.len(),
             produce_refused: broker.logs.refuses_produce(),
             condition: broker.condition(),
         }

@@ -237,7 +237,7 @@ impl Controller {
     fn with_sessions<T>(&self, act: impl FnOnce(&mut Sessions) -> T) -> Option<T> {
         let leading = self.metadata.leading_term();
         let now_ms = steady_ms();
-        let voters = self.metadata.known_quorum().voters.into_iter().collect();
+        let voters = self.metadata.voter_sets();
         let reached_ms =
             |id| if id == self.broker_id { Some(now_ms) } else { self.metadata.peers()?.reached_ms(id) };
 

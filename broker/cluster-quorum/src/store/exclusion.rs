@@ -2,7 +2,7 @@
 
 use chronik_base_protocol::ids::{BrokerId, DiskUuid};
 use chronik_cluster_peer::Introduction;
-use chronik_cluster_peer::message::raft::{NodeId, Voter, generation};
+use chronik_cluster_peer::message::raft::{NodeId, Voter, broker_id, generation};
 use chronik_logic_data::metadata::MetadataImage;
 use chronik_logic_data::simulated_bug;
 
@@ -54,4 +54,9 @@ pub(crate) fn is_replaced(image: &MetadataImage, id: BrokerId, disk: DiskUuid) -
 /// Whether a member's disk was restored from a backup, and has joined as a new member since.
 pub(crate) fn is_former(image: &MetadataImage, id: NodeId, voter: &Voter) -> bool {
     image.is_former_generation(voter.disk_uuid, generation(id))
+}
+
+/// Whether a member never comes back, since its disk was replaced or restored. Its broker may run as another member.
+pub(crate) fn is_gone(image: &MetadataImage, id: NodeId, voter: &Voter) -> bool {
+    is_replaced(image, broker_id(id), voter.disk_uuid) || is_former(image, id, voter)
 }

@@ -7,13 +7,14 @@ use chronik_base_protocol::ids::{BrokerId, DiskUuid};
 use chronik_base_threads::lock;
 use chronik_cluster_peer::message::raft::{LogId, NodeId, TypeConfig, Voter, broker_id as broker_id_of};
 use chronik_cluster_peer::{PeerRequest, PeerResponse};
-use chronik_logic_controller::{ControllerError, Quorum};
+use chronik_logic_controller::{ControllerError, Quorum, VoterSets};
+use chronik_logic_data::metadata::MetadataImage;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::Fatal;
 use openraft::{Instant, RaftMetrics, ServerState};
 use tokio::time::timeout;
 
-use super::{MetadataStore, VOTERS_LIMIT, is_former, redirect_to, stopping, storage_error};
+use super::{MetadataStore, VOTERS_LIMIT, is_former, is_gone, redirect_to, stopping, storage_error};
 use crate::election;
 use crate::members::committed_voters;
 use crate::state::QuorumState;
@@ -98,19 +99,34 @@ impl MetadataStore {
         let mut metrics = self.raft.metrics();
         let committed = metrics.borrow_watched().last_applied;
         let settled = metrics.wait_until(|metrics| {
-            let quorum = quorum_at(metrics, committed, &self.shared.voters());
-            !leads(metrics) || quorum.caught_up == quorum.voters
+            let quorum = self.quorum_at(metrics, committed);
+            !leads(metrics) || quorum.caught_up.len() + quorum.replaced.len() == quorum.voters.len()
         });
         // Voters that take longer do not count as caught up.
         drop(timeout(CATCH_UP_LIMIT, settled).await);
-        quorum_at(&metrics.borrow_watched(), committed, &self.shared.voters())
+        self.quorum_at(&metrics.borrow_watched(), committed)
     }
 
     /// What this broker itself knows of the voters. Only the leader knows which others have all entries.
     pub fn known_quorum(&self) -> Quorum {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
-        quorum_at(&metrics, metrics.last_applied, &self.shared.voters())
+        self.quorum_at(&metrics, metrics.last_applied)
+    }
+
+    fn quorum_at(&self, metrics: &RaftMetrics<TypeConfig>, committed: Option<LogId>) -> Quorum {
+        let image = self.image();
+        quorum_at(metrics, committed, &self.shared.voters(), |id| is_present(metrics, &image, id))
+    }
+
+    /// The sets of voters of which this broker needs a majority as the active controller.
+    pub(crate) fn voter_sets(&self) -> VoterSets {
+        let image = self.image();
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let broker_on = |id: &NodeId| is_present(&metrics, &image, *id).then(|| broker_id_of(*id));
+        let sets = metrics.membership_config.membership().get_joint_config();
+        VoterSets(sets.iter().map(|set| set.iter().map(broker_on).collect()).collect())
     }
 
     /// Whether this disk votes, as far as this broker knows. A disk does not inherit the vote of the one that it replaces.
@@ -131,12 +147,18 @@ impl MetadataStore {
     }
 }
 
+/// Whether a member's broker still has its disk, as far as `image` shows.
+fn is_present(metrics: &RaftMetrics<TypeConfig>, image: &MetadataImage, id: NodeId) -> bool {
+    metrics.membership_config.membership().get_node(&id).is_some_and(|voter| !is_gone(image, id, voter))
+}
+
 /// The voters, and those of them that are known to have the entry `committed`. While the voters change, none counts as caught up,
 /// so that none is stopped: the quorum then needs a majority of the old ones, and of the new ones.
 fn quorum_at(
     metrics: &RaftMetrics<TypeConfig>,
     committed: Option<LogId>,
     applied_voters: &BTreeSet<NodeId>,
+    is_present: impl Fn(NodeId) -> bool,
 ) -> Quorum {
     let matched = |voter: &NodeId| {
         let matched = metrics.replication.as_ref().and_then(|all| all.get(voter).copied().flatten());
@@ -149,9 +171,10 @@ fn quorum_at(
         voters.extend(applied_voters);
     }
     let settled = committed_voters(metrics).into_iter().flatten();
-    let caught_up = settled.copied().filter(matched).map(broker_id_of).collect();
+    let caught_up = settled.copied().filter(|id| is_present(*id) && matched(id)).map(broker_id_of).collect();
+    let replaced = voters.iter().copied().filter(|id| !is_present(*id)).map(broker_id_of).collect();
     let is_uncertain = !leads(metrics) || committed_voters(metrics).is_none();
-    Quorum { voters: voters.into_iter().map(broker_id_of).collect(), caught_up, is_uncertain }
+    Quorum { voters: voters.into_iter().map(broker_id_of).collect(), caught_up, replaced, is_uncertain }
 }
 
 /// Whether these are the metrics of a leader that still reaches a majority. openraft's own answer does not change until the
@@ -182,14 +205,14 @@ mod tests {
 
         metrics.last_applied = at(4);
         assert_eq!(
-            quorum_at(&metrics, at(4), &old),
-            Quorum { voters: broker_ids(&[1, 2]), caught_up: vec![], is_uncertain: true }
+            quorum_at(&metrics, at(4), &old, |_| true),
+            Quorum { voters: broker_ids(&[1, 2]), is_uncertain: true, ..Quorum::default() }
         );
         metrics.last_applied = at(5);
-        assert_eq!(quorum_at(&metrics, at(5), &new).voters, broker_ids(&[2]));
-        assert!(!quorum_at(&metrics, at(5), &new).is_uncertain);
+        assert_eq!(quorum_at(&metrics, at(5), &new, |_| true).voters, broker_ids(&[2]));
+        assert!(!quorum_at(&metrics, at(5), &new, |_| true).is_uncertain);
 
         metrics.state = ServerState::Follower;
-        assert!(quorum_at(&metrics, at(5), &new).is_uncertain, "another change may have begun");
+        assert!(quorum_at(&metrics, at(5), &new, |_| true).is_uncertain, "another change may have begun");
     }
 }

@@ -24,7 +24,7 @@ use chronik_logic_controller::{ControllerError, ProducerIdBlock, Registration};
 use chronik_logic_data::balance::Usage;
 use chronik_logic_data::metadata::tier::Restore;
 use chronik_logic_data::metadata::{LocalConfig, MetadataImage};
-pub(super) use exclusion::{is_former, is_replaced};
+pub(super) use exclusion::{is_former, is_gone};
 use kafka_protocol::error::ResponseError;
 use openraft::async_runtime::WatchReceiver;
 use thiserror::Error;

@@ -478,3 +478,30 @@ async fn a_broker_tells_no_leader_epoch_until_it_has_caught_up() {
     let current = controller.image().partition(id).unwrap().leader_epoch;
     assert_eq!(known_epoch().await, Some(current));
 }
+
+/// The new disk hangs, so the vote stays with the old one.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_broker_with_a_new_disk_does_not_count_as_the_voter_that_it_was() {
+    let mut nodes = three().await;
+    let controller = leader(&nodes).await;
+    let replaced = (controller + 1) % 3;
+    nodes[replaced].stop().await;
+    let id = BrokerId(nodes[replaced].id);
+    let mut new = Node::new(&nodes[replaced].cluster_id, id.0, 40);
+    new.disk_delay = DiskDelay { write_age_ms: 1, limit_ms: 1 };
+    let store = nodes[controller].store();
+
+    let check = async {
+        let has_new_disk = || store.image().broker(id).is_some_and(|b| b.disk_uuid.0.as_u128() == 40);
+        until("it has registered", has_new_disk).await;
+        until("a controller confirms the voters", || !store.known_quorum().is_uncertain).await;
+        let size = store.known_quorum().size(&store.image());
+        assert_eq!(size.problem().unwrap().message, "the metadata quorum has 2 of 3 voters");
+        let voters = store.voter_sets().0.concat();
+        assert!(voters.len() == 3 && !voters.contains(&Some(id)), "{voters:?}");
+    };
+    tokio::select! {
+        () = new.start(Some(&nodes[controller])) => panic!("a broker whose disk hangs stays fenced"),
+        () = check => {}
+    }
+}

@@ -48,20 +48,26 @@ impl AffectedList {
     }
 }
 
-/// The voters of the metadata quorum, and those of them that have all committed records.
+/// The voters of the metadata quorum, and those of them that have all committed records. A voter is a disk, and is listed
+/// by the id of its broker.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Quorum {
     pub voters: Vec<BrokerId>,
     pub caught_up: Vec<BrokerId>,
+    /// The voters whose disks were replaced or restored from a backup. They count for the size of a majority, but never vote
+    /// again, even if their brokers run.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub replaced: Vec<BrokerId>,
     /// The voters are changing, or no active controller says that they are not. Any broker may then be needed for a majority.
     #[serde(default)]
     pub is_uncertain: bool,
 }
 
 impl Quorum {
-    /// The number of voters, beside the number that the brokers of `image` should have.
+    /// The number of voters that still have their disks, beside the number that the brokers of `image` should have.
     pub fn size(&self, image: &MetadataImage) -> Voters {
-        Voters { confirmed: (!self.is_uncertain).then_some(self.voters.len()), wanted: wanted_voters(image) }
+        let present = self.voters.len().saturating_sub(self.replaced.len());
+        Voters { confirmed: (!self.is_uncertain).then_some(present), wanted: wanted_voters(image) }
     }
 
     pub(super) fn why_uncertain(&self) -> Option<String> {
@@ -276,7 +282,7 @@ mod tests {
     }
 
     fn alone() -> Quorum {
-        Quorum { voters: vec![BrokerId(1)], caught_up: vec![BrokerId(1)], is_uncertain: false }
+        Quorum { voters: vec![BrokerId(1)], caught_up: vec![BrokerId(1)], ..Quorum::default() }
     }
 
     fn ask(image: &MetadataImage, id: i32) -> PreRestart {
@@ -291,7 +297,7 @@ mod tests {
             let quorum = Quorum {
                 voters: broker_ids(&[1, 2, 3]),
                 caught_up: broker_ids(caught_up),
-                is_uncertain: false,
+                ..Quorum::default()
             };
             let (partitions, quorum) = disk_loss(&in_sync(&image, isr), &quorum, BrokerId(1)).unwrap();
             (partitions.count, quorum.is_some())
@@ -374,7 +380,7 @@ mod tests {
         let all = [BrokerId(1), BrokerId(2), BrokerId(3)];
         let ask = |voters: &[BrokerId], caught_up: &[BrokerId]| {
             let quorum =
-                Quorum { voters: voters.to_vec(), caught_up: caught_up.to_vec(), is_uncertain: false };
+                Quorum { voters: voters.to_vec(), caught_up: caught_up.to_vec(), ..Quorum::default() };
             pre_restart(&image, &quorum, &[BrokerId(1)]).unwrap()
         };
         assert!(ask(&all, &all).is_safe());
@@ -417,7 +423,7 @@ mod tests {
         use crate::testing::{broker_ids, brokers, replicated, stopped};
         let ask = |image: &MetadataImage, voters: &[i32]| {
             let quorum =
-                Quorum { voters: broker_ids(voters), caught_up: broker_ids(voters), is_uncertain: false };
+                Quorum { voters: broker_ids(voters), caught_up: broker_ids(voters), ..Quorum::default() };
             pre_restart(image, &quorum, &broker_ids(&[1, 2])).unwrap()
         };
         for (replicas, min_isr, blocking, unavoidable) in [

@@ -170,6 +170,12 @@ pub fn choose_voters(members: &[Member], change: VoterChange) -> Result<BTreeSet
 
     let mut voters: Vec<&Member> = members.iter().filter(|m| m.is_voter).collect();
     match (change.votes, member) {
+        (true, Some(member)) if !member.is_voter && voters.iter().any(|m| m.broker_id == id) => {
+            let why = format!(
+                "The previous disk of broker {id} is still a voter. This disk gets its vote once it has caught up."
+            );
+            return refuse(ResponseError::DuplicateVoter, why);
+        }
         (true, _) if voters.iter().any(|m| m.broker_id == id) => {
             return refuse(ResponseError::DuplicateVoter, format!("Broker {id} is a voter already."));
         }

@@ -26,7 +26,7 @@ use chronik_logic_data::metadata::image::{NO_LEADER, PartitionImage};
 use chronik_logic_data::metadata::{BrokerRegistration, Changes, MetadataImage, MetadataRecord, TopicImage};
 use chronik_logic_data::simulated_bug;
 use fitness::{DiskDelay, Fitness};
-use reach::Reach;
+use reach::{Reach, VoterSets};
 use serde::{Deserialize, Serialize};
 
 use super::ControllerError;
@@ -250,12 +250,7 @@ impl Sessions {
     }
 
     /// Updates which `voters` reach this controller. `reached_ms` returns when the last request of a broker arrived.
-    pub fn reached(
-        &mut self,
-        voters: BTreeSet<BrokerId>,
-        reached_ms: impl Fn(BrokerId) -> Option<i64>,
-        now_ms: i64,
-    ) {
+    pub fn reached(&mut self, voters: VoterSets, reached_ms: impl Fn(BrokerId) -> Option<i64>, now_ms: i64) {
         let age_ms = |id| now_ms.saturating_sub(reached_ms(id).unwrap_or(i64::MIN).max(self.began_ms));
         self.reach.update(voters, |id| age_ms(id) < self.timeout_ms / 2, now_ms);
     }

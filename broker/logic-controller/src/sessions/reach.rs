@@ -9,9 +9,14 @@ use chronik_base_protocol::ids::BrokerId;
 /// The controller resigns when it has known for this long that it is cut off.
 const RESIGN_MS: i64 = 1_000;
 
+/// The voters: one set, or the old and the new one during a change. A voter is a disk, and is listed as the broker that runs
+/// on it. `None` is a disk that was replaced or restored from a backup: it counts for the size of its set, but never votes again.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct VoterSets(pub Vec<Vec<Option<BrokerId>>>);
+
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Reach {
-    voters: BTreeSet<BrokerId>,
+    voters: VoterSets,
     cut_off_since_ms: Option<i64>,
     /// The brokers that have answered their last ping since the controller was cut off. Fenced ones count: they have no
     /// session, but still vote.
@@ -20,7 +25,7 @@ pub(crate) struct Reach {
 
 impl Reach {
     /// Sets the `voters`. `reaches` says which of them have reached the controller lately.
-    pub fn update(&mut self, voters: BTreeSet<BrokerId>, reaches: impl Fn(BrokerId) -> bool, now_ms: i64) {
+    pub fn update(&mut self, voters: VoterSets, reaches: impl Fn(BrokerId) -> bool, now_ms: i64) {
         self.voters = voters;
         let is_cut_off = !self.is_majority(reaches);
         self.cut_off_since_ms = is_cut_off.then_some(self.cut_off_since_ms.unwrap_or(now_ms));
@@ -37,10 +42,10 @@ impl Reach {
         }
     }
 
-    /// Whether `is_true` holds for more than half of the voters, or none are known.
+    /// Whether `is_true` holds for the brokers of more than half of each set of voters, or none are known.
     pub fn is_majority(&self, is_true: impl Fn(BrokerId) -> bool) -> bool {
-        self.voters.is_empty()
-            || self.voters.iter().filter(|id| is_true(**id)).count() > self.voters.len() / 2
+        let count_in = |set: &[Option<BrokerId>]| set.iter().flatten().filter(|id| is_true(**id)).count();
+        self.voters.0.iter().all(|set| count_in(set) > set.len() / 2)
     }
 
     pub fn is_cut_off(&self) -> bool {

@@ -52,6 +52,10 @@ fn settle(sessions: &mut Sessions, mut image: MetadataImage, now_ms: i64) -> Met
     panic!("the controller does not come to rest");
 }
 
+fn voters(ids: &[i32]) -> VoterSets {
+    VoterSets(vec![ids.iter().map(|id| Some(BrokerId(*id))).collect()])
+}
+
 fn leaders(image: &MetadataImage) -> Vec<i32> {
     image.topics().map(|topic| topic.partitions[0].leader.0).collect()
 }
@@ -208,8 +212,7 @@ fn a_controller_that_nobody_reaches_fences_only_brokers_that_do_not_answer_it() 
     for third_answers in [true, false] {
         let (mut sessions, mut image) = (Sessions::new(TIMEOUT_MS, 0), three());
         for now_ms in (0..20_000).step_by(500) {
-            let voters = image.brokers().keys().copied().collect();
-            sessions.reached(voters, |id| (id == BrokerId(1)).then_some(now_ms), now_ms);
+            sessions.reached(voters(&[1, 2, 3]), |id| (id == BrokerId(1)).then_some(now_ms), now_ms);
             beat(&mut sessions, &image, 1, Phase::Serving, now_ms);
             image = settle(&mut sessions, image, now_ms);
             sessions.pinged(BrokerId(2), true, now_ms);
@@ -227,7 +230,7 @@ fn a_controller_that_nobody_reaches_resigns_also_if_it_has_fenced_one_of_the_vot
     for now_ms in (0..20_000).step_by(500) {
         // Broker 2 never reaches it, and broker 3 only until broker 2 is fenced.
         let reached_ms = |id: BrokerId| [Some(now_ms), None, Some(now_ms.min(10_000))][id.0 as usize - 1];
-        sessions.reached(image.brokers().keys().copied().collect(), reached_ms, now_ms);
+        sessions.reached(voters(&[1, 2, 3]), reached_ms, now_ms);
         beat(&mut sessions, &image, 1, Phase::Serving, now_ms);
         if now_ms <= 10_000 {
             beat(&mut sessions, &image, 3, Phase::Serving, now_ms);
@@ -663,4 +666,20 @@ proptest! {
             prop_assert_eq!((p.isr.len(), p.leader != NO_LEADER), (p.replicas.len(), true));
         }
     }
+}
+
+#[test]
+fn a_controller_does_not_resign_for_brokers_whose_disks_cannot_elect_another() {
+    let should_resign = |voters: VoterSets| {
+        let mut sessions = Sessions::new(TIMEOUT_MS, 0);
+        sessions.reached(voters, |id| (id == BrokerId(1)).then_some(10_000), 10_000);
+        for id in [2, 3] {
+            sessions.pinged(BrokerId(id), true, 10_000);
+        }
+        sessions.should_resign(20_000)
+    };
+    let [one, two, three] = [1, 2, 3].map(|id| Some(BrokerId(id)));
+    assert!(should_resign(voters(&[1, 2, 3])));
+    assert!(!should_resign(VoterSets(vec![vec![one, two, None]])), "broker 3 has a new disk");
+    assert!(!should_resign(VoterSets(vec![vec![one], vec![one, two, three]])), "the old voter is needed");
 }

@@ -65,26 +65,25 @@ pub async fn set_voter(
     let id = args.broker;
     let votes = role == Role::Voter;
     let quorum = client.quorum().await?;
-    let member = quorum
-        .replicas
-        .iter()
-        .find(|member| member.id == id)
-        .with_context(|| format!("there is no broker {id}"))?;
+    // A disk that the broker no longer has may lose its vote, but only the present one may get a vote.
+    let voter = quorum.replicas.iter().find(|member| member.id == id && member.votes && !votes);
+    let member = voter.or(quorum.replica_of(id)).with_context(|| format!("there is no broker {id}"))?;
 
     if member.votes != votes && !args.dry_run {
         client.set_voter(member, votes).await?;
     }
 
     // `quorum` is from before the change.
-    let voters = quorum.replicas.iter().filter(|other| if other.id == id { votes } else { other.votes });
-    let mut voters: Vec<i32> = voters.map(|voter| voter.id).collect();
+    let others = quorum.replicas.iter().filter(|other| other.votes && other.id != id);
+    let replaced = others.clone().filter(|other| quorum.replica_of(other.id) != Some(*other)).count();
+    let mut voters: Vec<i32> = others.map(|voter| voter.id).chain(votes.then_some(id)).collect();
     voters.sort_unstable();
     let names = voters.iter().map(i32::to_string).collect::<Vec<_>>().join(", ");
     let beginning = if args.dry_run { "Dry run: the voters would be" } else { "The voters are" };
     Ok(writeln!(
         out,
         "{beginning} {names}. The quorum can lose {} of them.",
-        voters.len().saturating_sub(1) / 2
+        (voters.len().saturating_sub(1) / 2).saturating_sub(replaced)
     )?)
 }
 

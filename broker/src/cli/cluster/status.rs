@@ -220,7 +220,7 @@ impl Status {
         nodes.sort_by_key(|node| node.0);
 
         let rows = nodes.into_iter().map(|(id, address, rack, state, led)| {
-            let replica = quorum.iter().find(|replica| replica.id == id);
+            let replica = self.quorum.as_ref().ok().and_then(|quorum| quorum.replica_of(id));
             let role = replica.map(|replica| match (self.controller(), replica.votes) {
                 (Some(controller), _) if controller == id => "controller",
                 (_, true) => "voter",
@@ -269,9 +269,9 @@ impl Status {
         let is_lost =
             |id: i32| self.brokers.iter().any(|facts| facts.id == id && (facts.is_down || facts.is_silent()));
         let voters = quorum.replicas.iter().filter(|replica| replica.votes).count();
-        let lost = quorum.replicas.iter().filter(|replica| replica.votes && is_lost(replica.id)).count();
+        let running = quorum.present_voters().filter(|voter| !is_lost(voter.id)).count();
         let majority = voters / 2 + 1;
-        if lost > 0 && voters - lost <= majority {
+        if running < voters && running <= majority {
             problems.push("if another voter stops, the cluster has no active controller".to_owned());
         }
         problems
@@ -305,8 +305,7 @@ impl Status {
             ));
         }
 
-        let voters = |quorum: &Quorum| quorum.replicas.iter().filter(|replica| replica.votes).count();
-        if self.quorum.as_ref().is_ok_and(|quorum| voters(quorum) < 3) {
+        if self.quorum.as_ref().is_ok_and(|quorum| quorum.present_voters().count() < 3) {
             risks.push(
                 "fewer than three brokers vote in the metadata quorum: \
                  if one of them stops, the cluster has no active controller"
@@ -568,6 +567,24 @@ ID  ADDRESS    RACK  STATE   LEADS  QUORUM      LAG
         );
         status.quorum = Ok(Quorum { leader: 2, committed: 5, replicas: [1, 2, 3, 4, 5].map(replica).into() });
         assert_eq!(status.problems().len(), 1);
+    }
+
+    #[test]
+    fn a_new_disk_is_not_shown_with_the_vote_of_the_one_that_it_replaces() {
+        let mut status = status();
+        status.brokers[2] = BrokerFacts { id: 3, ..status.brokers[0] };
+        let replica = |id, votes, lag| QuorumReplica {
+            id,
+            directory: uuid::Uuid::new_v4(),
+            votes,
+            lag: Some(lag),
+            address: None,
+        };
+        let replicas =
+            vec![replica(1, true, 0), replica(2, true, 0), replica(3, true, 4), replica(3, false, 1)];
+        status.quorum = Ok(Quorum { leader: 2, committed: 5, replicas });
+        assert_eq!(status.json()["nodes"][2]["quorum"], "observer");
+        assert_eq!(status.problems(), ["if another voter stops, the cluster has no active controller"]);
     }
 
     #[test]

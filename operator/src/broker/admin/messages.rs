@@ -76,6 +76,9 @@ pub struct Cluster {
     #[serde(default)]
     pub metadata_offset: u64,
     pub brokers: Vec<ClusterBroker>,
+    /// The number of voters whose disks no broker has any more.
+    #[serde(default)]
+    pub replaced_voters: usize,
     pub partitions: PartitionCounts,
     /// The first topics that would not survive the loss of one broker. Older versions do not report them.
     pub topics_at_risk: Option<Vec<String>>,
@@ -91,6 +94,13 @@ pub struct Cluster {
     pub restored_at_ms: Option<i64>,
     /// What the broker knows of its own state. Older versions do not report it.
     pub condition: Option<Condition>,
+}
+
+impl Cluster {
+    /// The number of disks that vote, of which the metadata quorum needs a majority.
+    pub fn quorum_size(&self) -> usize {
+        self.brokers.iter().filter(|broker| broker.voter).count() + self.replaced_voters
+    }
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]

@@ -119,7 +119,7 @@ impl Facts {
             let voters = || view.brokers.iter().filter(|broker| broker.voter);
             // The first version did not report voters, and had only one.
             voters().next().is_none()
-                || voters().filter(|v| self.responds(v.id)).count() * 2 > voters().count()
+                || voters().filter(|v| self.responds(v.id)).count() * 2 > view.quorum_size()
         })
     }
 

@@ -101,7 +101,7 @@ fn risk_from_brokers(facts: &Facts, cluster: &Cluster) -> Option<Why> {
         |node: &SharedNode| running.iter().filter(|voter| node.brokers.contains(&voter.id)).count();
     let lost_at_once =
         facts.shared_nodes.iter().chain(&facts.shared_racks).map(votes_on).max().unwrap_or(0).max(1);
-    let all = down.len() + running.len();
+    let all = cluster.quorum_size();
     if let Some(voter) = down.first()
         && running.len().saturating_sub(lost_at_once) * 2 <= all
     {
@@ -164,8 +164,8 @@ fn risk_of_one_broker(cluster: &Cluster, topics: &[String]) -> Option<Why> {
 fn what_depends_on(cluster: &Cluster, node: &SharedNode) -> Option<String> {
     let voters = || cluster.brokers.iter().filter(|broker| broker.voter);
     let own = voters().filter(|voter| node.brokers.contains(&voter.id)).count();
-    let all = voters().count();
-    if own * 2 >= all {
+    let all = cluster.quorum_size();
+    if (own + cluster.replaced_voters) * 2 >= all {
         return Some(format!("the metadata quorum ({own} of {all} voters)"));
     }
     let partitions = lasting_blockers(cluster, node).filter(|partitions| !partitions.is_empty())?;
