@@ -50,7 +50,7 @@ const SESSION_MIN_MS: i64 = 1_000;
 const ANSWER_LIMIT: Duration = Duration::from_secs(1);
 /// How often it is checked whether heartbeats are missing.
 const SILENCE_CHECK_INTERVAL: Duration = Duration::from_millis(150);
-/// How long a stopping broker waits until it is fenced.
+/// How long a stopping broker waits until it is fenced, and then as the last controller until the others know that.
 const LEAVE_LIMIT: Duration = Duration::from_secs(1);
 
 /// The sessions of the brokers, during one term as the active controller.
@@ -212,6 +212,17 @@ impl Controller {
             let fenced = answers.wait_for(|answer| answer.is_some_and(|answer| answer.fenced));
             // Without an answer, the session ends by itself.
             let _ = timeout(LEAVE_LIMIT, fenced).await;
+            let _ = timeout(LEAVE_LIMIT, self.no_longer_needed()).await;
+        }
+    }
+
+    /// Waits until the other brokers have the present metadata, if only this one can give it to them.
+    async fn no_longer_needed(&self) {
+        let image = self.metadata.image();
+        let is_needed =
+            |sessions: &mut Sessions| sessions.is_still_needed(&image, self.broker_id, steady_ms());
+        while self.with_sessions(is_needed) == Some(true) {
+            sleep(Duration::from_millis(10)).await;
         }
     }
 

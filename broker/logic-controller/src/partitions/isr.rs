@@ -2,14 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use chronik_base_protocol::ids::{BrokerEpoch, BrokerId, LeaderEpoch, TopicIdPartition};
+use chronik_base_protocol::ids::{BrokerEpoch, BrokerId, LeaderEpoch, PartitionEpoch, TopicIdPartition};
 use chronik_logic_data::feature_level::EARLY_ACKS_LEVEL;
 use chronik_logic_data::metadata::{EarlyAcks, MetadataImage, MetadataRecord, PartitionImage, TopicImage};
 use chronik_logic_data::simulated_bug;
 use kafka_protocol::error::ResponseError;
 
 use crate::brokers::check_epoch;
-use crate::replicas::{Located, NewEpoch, partition_change, with_isr};
+use crate::replicas::{ENTRY_PARTITIONS_MAX, Located, NewEpoch, all_partitions, partition_change, with_isr};
 use crate::{AckChange, ControllerError, IsrChange, require_level};
 
 /// One result per change, in their order.
@@ -28,6 +28,28 @@ pub fn change_isrs(
 ) -> Result<(Vec<MetadataRecord>, IsrResults), ControllerError> {
     check_epoch(image, leader, broker_epoch)?;
     Ok(decide_each(changes, |change| change.partition, |change| change_isr(image, leader, change)))
+}
+
+/// The records that refuse all proposals to add this broker to an ISR, including those that have not arrived yet. They only
+/// raise the partition epochs, by which a leader knows that its proposal can no longer take effect.
+pub(crate) fn refuse_proposals_of(image: &MetadataImage, id: BrokerId) -> Vec<MetadataRecord> {
+    let may_be_proposed = |(_, _, p): &Located<'_>| p.replicas.contains(&id) && !p.isr.contains(&id);
+    let records = all_partitions(image).filter(may_be_proposed).filter_map(|(topic, partition, p)| {
+        Some(MetadataRecord::PartitionChange {
+            topic_id: topic.id,
+            partition,
+            replicas: None,
+            reassignment: None,
+            isr: None,
+            elr: None,
+            early_acks: None,
+            crashes: None,
+            leader: None,
+            leader_epoch: p.leader_epoch,
+            partition_epoch: PartitionEpoch(p.partition_epoch.0.checked_add(1)?),
+        })
+    });
+    records.take(ENTRY_PARTITIONS_MAX).collect()
 }
 
 /// Decides requests for single partitions. All are based on one image, so a partition can have only one.
@@ -190,7 +212,6 @@ fn check_state(
 
 #[cfg(test)]
 mod tests {
-    use chronik_base_protocol::ids::PartitionEpoch;
     use chronik_logic_data::metadata::ConfigResource;
 
     use super::*;

@@ -36,6 +36,7 @@ use super::replicas::{
     ENTRY_PARTITIONS_MAX, Located, NewEpoch, all_partitions, first_eligible, is_active, is_in_service,
     partition_changes, some_partitions, with_isr, with_leader,
 };
+use crate::partitions::isr::refuse_proposals_of;
 use crate::partitions::leader_racks::{preferred, reordered};
 use crate::partitions::unclean::elect_where_enabled;
 use crate::topics::growth::grow;
@@ -277,6 +278,22 @@ impl Sessions {
         self.reach.should_resign(now_ms)
     }
 
+    /// Whether the quorum has no majority without this broker.
+    fn quorum_needs(&self, image: &MetadataImage, id: BrokerId) -> bool {
+        !self.reach.is_majority(|voter| voter != id && is_active(image, voter))
+    }
+
+    /// Whether this controller, which is broker `id` and is stopping, has no successor, and a running broker has not applied
+    /// `image` yet. That broker would not learn that this one has left the ISRs, and would wait for it.
+    pub fn is_still_needed(&self, image: &MetadataImage, id: BrokerId, now_ms: i64) -> bool {
+        let is_behind = |session: &Session| {
+            let has_applied =
+                session.last.as_ref().is_some_and(|last| last.metadata_offset >= image.offset());
+            !has_applied && !session.is_stopping() && !session.is_silent(now_ms)
+        };
+        self.quorum_needs(image, id) && self.brokers.values().any(is_behind)
+    }
+
     /// The newest feature level that the current process of a broker supports, if it runs.
     pub fn feature_level(&self, image: &MetadataImage, id: BrokerId) -> Option<u16> {
         let session = self.brokers.get(&id).filter(|_| self.may_lead(image, id))?;
@@ -424,7 +441,12 @@ impl Sessions {
             !broker.fenced && (broker.leaving || (may_begin && gone.contains(&broker.broker_id)))
         };
         if let Some(broker) = image.brokers().values().find(is_due) {
-            let (records, _completion) = fence_broker(image, broker.broker_id, broker.broker_epoch, &gone)?;
+            let id = broker.broker_id;
+            let (mut records, _completion) = fence_broker(image, id, broker.broker_epoch, &gone)?;
+            // Leaders wait for the replicas that they have proposed, and soon no controller may be left to answer them.
+            if !broker.leaving && self.quorum_needs(image, id) {
+                records.splice(..0, refuse_proposals_of(image, id));
+            }
             return Ok(Some(records));
         }
 

@@ -683,3 +683,25 @@ fn a_controller_does_not_resign_for_brokers_whose_disks_cannot_elect_another() {
     assert!(!should_resign(VoterSets(vec![vec![one, two, None]])), "broker 3 has a new disk");
     assert!(!should_resign(VoterSets(vec![vec![one], vec![one, two, three]])), "the old voter is needed");
 }
+
+/// Broker 1 is the only voter and stops. Broker 2 leads a partition whose ISR broker 1 was about to join.
+#[test]
+fn the_last_controller_leaves_no_leader_waiting_for_it() {
+    let image = replicated(&cluster(&[(1, None), (2, None)]), "t", &[2, 1], 1);
+    let image = in_sync(&image, "t", &[2]);
+    let partition_epoch = |image: &MetadataImage| image.topic("t").unwrap().partitions[0].partition_epoch;
+    let mut sessions = Sessions::new(TIMEOUT_MS, 0);
+    sessions.reached(voters(&[1]), |_| Some(0), 0);
+    let behind = Heartbeat { metadata_offset: image.offset(), ..heartbeat(&image, 2, Phase::Serving) };
+    sessions.heartbeat(&image, behind, 0).unwrap();
+    beat(&mut sessions, &image, 1, Phase::Stopped, 0);
+
+    let fenced = settle(&mut sessions, image.clone(), 0);
+    assert!(is_fenced(&fenced, 1));
+    assert!(partition_epoch(&fenced) > partition_epoch(&image), "that ends the leader's proposal");
+
+    assert!(sessions.is_still_needed(&fenced, BrokerId(1), 0), "the leader does not know that yet");
+    assert!(!sessions.is_still_needed(&fenced, BrokerId(1), OVERDUE_MS), "a silent broker is not awaited");
+    beat(&mut sessions, &fenced, 2, Phase::Serving, 100);
+    assert!(!sessions.is_still_needed(&fenced, BrokerId(1), 100));
+}

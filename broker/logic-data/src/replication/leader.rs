@@ -74,6 +74,8 @@ pub struct Leader {
     isr: BTreeSet<BrokerId>,
     partition_epoch: PartitionEpoch,
     proposed: Option<IsrProposal>,
+    /// The followers that have restarted since the last proposal was made.
+    restarted: BTreeSet<BrokerId>,
     ack_rules: AckRules,
     followers: BTreeMap<BrokerId, Progress>,
     unclean_epoch: Option<LeaderEpoch>,
@@ -103,6 +105,7 @@ impl Leader {
             isr: partition.isr.iter().copied().collect(),
             partition_epoch: partition.partition_epoch,
             proposed: None,
+            restarted: BTreeSet::new(),
             ack_rules: AckRules::new(partition, log),
             followers: BTreeMap::new(),
             unclean_epoch: partition.unclean_epoch,
@@ -171,6 +174,12 @@ impl Leader {
     /// Forgets the progress of a follower that has restarted. It may have lost its disk since (KIP-903).
     pub fn forget(&mut self, follower: BrokerId) {
         self.followers.remove(&follower);
+        self.restarted.insert(follower);
+    }
+
+    /// Whether a follower has restarted since the current proposal was made, which says nothing of its new incarnation.
+    pub fn has_restarted_since_proposal(&self, follower: BrokerId) -> bool {
+        self.restarted.contains(&follower)
     }
 
     /// The controller has refused a proposal, which is not in effect then.
@@ -183,7 +192,7 @@ impl Leader {
 
     /// Lets those of `followers` that are not in the ISR join only after another fetch. They may be down, and commits
     /// would wait for them if they were proposed.
-    fn require_new_fetch(&mut self, followers: &BTreeSet<BrokerId>) {
+    pub fn require_new_fetch(&mut self, followers: &BTreeSet<BrokerId>) {
         for (id, progress) in &mut self.followers {
             if followers.contains(id) && !self.isr.contains(id) {
                 progress.may_join = false;
@@ -372,6 +381,7 @@ impl Leader {
         let acks = self.ack_rules.change(flushed, log).filter(|_| wanted == self.isr);
 
         if wanted != self.isr || acks.is_some() {
+            self.restarted.clear();
             self.proposed = Some(IsrProposal {
                 leader_epoch: self.epoch,
                 partition_epoch: self.partition_epoch,

@@ -382,6 +382,8 @@ impl LogManager {
 
     fn update_settings(&self, image: &MetadataImage) {
         self.queues.draining.store(Arc::new(image.draining()));
+        let fenced = image.brokers().values().filter(|broker| !broker.is_active());
+        self.queues.fenced.store(Arc::new(fenced.map(|broker| broker.broker_id).collect()));
         self.queues.feature_level.store(image.feature_level(), Ordering::Relaxed);
         let live = LiveSettings::of(image);
         if **self.disk.live.load() != live {

@@ -8,16 +8,32 @@ use chronik_base_clock::steady_ms;
 use chronik_base_protocol::ids::{BrokerEpoch, BrokerId, LeaderEpoch, Offset};
 use chronik_logic_data::compaction::Hold;
 use chronik_logic_data::feature_level::INTEGRITY_LEVEL;
-use chronik_logic_data::replication::{Fetch, FetchResult, IsrProposal};
+use chronik_logic_data::log::PartitionLog;
+use chronik_logic_data::replication::{Fetch, FetchResult, IsrProposal, Leader};
 use chronik_logic_data::reports::IsrChange;
 use chronik_logic_data::simulated_bug;
 
 use super::fetchers::FetcherQueues;
-use super::{Assignment, Role, answer, not_leader, notify, stop_committing};
+use super::{Assignment, ReplicaQueues, Role, answer, not_leader, notify, stop_committing};
 use crate::partition::{Partition, State};
 
 /// A lag limit that no replica exceeds, for proposals that must not remove a replica for its lag.
 const NEVER_MS: i64 = i64::MAX / 2;
+
+/// The [proposal](Leader::proposal) of a leader, by what this broker knows of the others.
+///
+/// A fenced broker may still fetch, but is not proposed. Commits would wait for it until the controller refuses the proposal,
+/// and that broker may be the controller, about to exit.
+fn propose(
+    leader: &mut Leader,
+    queues: &ReplicaQueues,
+    log: &PartitionLog,
+    now_ms: i64,
+    lag_max_ms: i64,
+) -> Option<IsrProposal> {
+    leader.require_new_fetch(&queues.fenced.load());
+    leader.proposal(log, now_ms, lag_max_ms, &queues.draining.load())
+}
 
 /// What a replica does as the leader. Each method checks itself whether it leads.
 #[derive(Clone, Copy)]
@@ -103,7 +119,7 @@ impl Leading<'_> {
         // or if the rule for acknowledgements is to change. With `NEVER_MS`, no replica is removed for its lag here.
         let may_change =
             image.isr.len() < image.replicas.len() || fetch.is_full || leader.may_change_ack_rule();
-        if may_change && leader.proposal(&state.log, now_ms, NEVER_MS, &queues.draining.load()).is_some() {
+        if may_change && propose(leader, queues, &state.log, now_ms, NEVER_MS).is_some() {
             queues.controller.add(partition.id);
         }
 
@@ -156,8 +172,15 @@ impl Leading<'_> {
         let Role::Leader { leader, followers } = role else { return None };
         let mut state = self.partition.state();
 
-        let proposal = leader.proposal(&state.log, now_ms, lag_max_ms, &queues.draining.load())?;
-        let epoch_of = |id: &BrokerId| followers.get(id).copied().unwrap_or_else(|| epoch_of(*id));
+        let proposal = propose(leader, queues, &state.log, now_ms, lag_max_ms)?;
+        let epoch_of = |id: &BrokerId| {
+            // A repeated proposal must not bring in a new incarnation, which may have lost its disk. No broker has this
+            // epoch, so the controller refuses the proposal.
+            if leader.has_restarted_since_proposal(*id) {
+                return BrokerEpoch::default();
+            }
+            followers.get(id).copied().unwrap_or_else(|| epoch_of(*id))
+        };
         let change = IsrChange {
             partition: self.partition.id,
             leader_epoch: proposal.leader_epoch,

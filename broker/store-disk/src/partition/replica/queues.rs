@@ -33,6 +33,8 @@ pub struct ReplicaQueues {
     pub inquiries: Arc<ChangedPartitions>,
     /// Brokers that are being drained. Their replicas are not proposed for the ISR, unless they are needed.
     pub draining: ArcSwap<BTreeSet<BrokerId>>,
+    /// Brokers that are fenced, or being fenced. Their replicas are never proposed for the ISR.
+    pub fenced: ArcSwap<BTreeSet<BrokerId>>,
     /// The cluster's feature level.
     pub feature_level: AtomicU16,
 }
