@@ -140,6 +140,9 @@ pub struct Peers {
     /// How long this broker takes for each message with entries of the metadata log.
     #[cfg(any(test, feature = "testing"))]
     pub entries_delay_ms: std::sync::atomic::AtomicU64,
+    /// How much later the answers to this broker's requests arrive, like over a slow link.
+    #[cfg(any(test, feature = "testing"))]
+    pub answers_delay_ms: std::sync::atomic::AtomicU64,
 }
 
 impl fmt::Debug for Peers {
@@ -177,6 +180,8 @@ impl Peers {
             unreachable: Default::default(),
             #[cfg(any(test, feature = "testing"))]
             entries_delay_ms: Default::default(),
+            #[cfg(any(test, feature = "testing"))]
+            answers_delay_ms: Default::default(),
         })
     }
 
@@ -382,7 +387,10 @@ impl Peers {
         let channel = request.channel();
         let new_client = || Arc::new(PeerClient::new(to, channel));
         let client = lock(&self.clients).entry((to, channel)).or_insert_with(new_client).clone();
-        client.call(self, &addresses, request, limit).await
+        let answer = client.call(self, &addresses, request, limit).await;
+        #[cfg(any(test, feature = "testing"))]
+        self.delay_answer(first, limit).await?;
+        answer
     }
 
     /// Sends a request to whoever is reached at an address, on a connection for this request only. Returns who it was, too.
@@ -406,6 +414,15 @@ impl Peers {
                 tokio::time::sleep(Duration::from_millis(delay)).await;
             }
         }
+    }
+
+    #[cfg(any(test, feature = "testing"))]
+    async fn delay_answer(&self, address: &str, limit: Duration) -> Result<(), PeerError> {
+        let delay = Duration::from_millis(self.answers_delay_ms.load(std::sync::atomic::Ordering::SeqCst));
+        if !delay.is_zero() {
+            tokio::time::sleep(delay.min(limit)).await;
+        }
+        if delay > limit { Err(PeerError::TimedOut { address: address.to_string(), limit }) } else { Ok(()) }
     }
 
     fn loses_requests(&self) -> bool {

@@ -4,6 +4,9 @@
 //! pre-vote. Therefore its own elections are off, and this module asks for one when the leader has been silent for a time
 //! that is drawn again each time, or as soon as its process has ended, and a majority of the voters agrees.
 //!
+//! A leader that no majority answers in time cannot commit anything, but its heartbeats may still arrive, and keep the others
+//! from electing. So it sends none until a majority answers in time again.
+//!
 //! The *leader* is the active controller. A *departing* voter is one whose removal is in its log, but not known to be
 //! committed. It still stands for election, since it may be the only one with that entry (Ongaro's thesis, section 4.2.2).
 
@@ -22,7 +25,7 @@ use tokio::time::{Instant, sleep};
 
 use super::Raft;
 use super::log::LogStore;
-use super::majority::{Voters, majority_agrees};
+use super::majority::{Voters, majority_agrees, majority_answers};
 use super::members::committed_voters;
 use super::resignation::Resignation;
 
@@ -31,6 +34,11 @@ pub const HEARTBEAT_MS: u64 = 400;
 /// For this long after the leader's last message, voters refuse to elect another, unless its process has ended.
 pub const LEASE_MS: u64 = 1_200;
 
+/// A leader that no majority has answered for this long does not count as one.
+pub const CUT_OFF_AFTER: Duration = Duration::from_millis(2 * LEASE_MS);
+
+/// The pause between the questions with which such a leader finds out whether the voters answer again.
+const CUT_OFF_PAUSE: Duration = Duration::from_millis(100);
 const LEASE: Duration = Duration::from_millis(LEASE_MS);
 /// The longest random time that a voter waits beyond the lease.
 const SPREAD: Duration = Duration::from_millis(400);
@@ -133,10 +141,16 @@ impl Elections {
     async fn step(&mut self) -> Result<(), Fatal<TypeConfig>> {
         let view = LeaderView::of(&self.raft).await?;
         let (state, voters) = self.state_and_voters();
+        if state == ServerState::Leader {
+            self.check_majority(view, &voters).await;
+            return Ok(());
+        }
+        self.resignation.set_cut_off(false);
+
         // While the voters are being changed, there are two sets of them: the old and the new one.
         let is_voter = voters.iter().any(|voters| voters.contains(&self.me));
-        // The leader needs no election, and a member that is neither a voter nor a departing one cannot stand in any.
-        if state == ServerState::Leader || (!is_voter && !may_still_vote(&self.raft, self.me).await) {
+        // A member that is neither a voter nor a departing one cannot stand in any election.
+        if !is_voter && !may_still_vote(&self.raft, self.me).await {
             sleep(LEASE).await;
             return Ok(());
         }
@@ -171,6 +185,28 @@ impl Elections {
         // A random pause, so that the voters do not all ask again at the same time.
         sleep(ROUND / 2 + up_to(ROUND)).await;
         Ok(())
+    }
+
+    /// As the leader, stops or resumes sending, depending on whether a majority answers in time. Then waits for the next check.
+    async fn check_majority(&self, view: LeaderView, voters: &Voters) {
+        // Until the first answer, the time counts from the election.
+        let answered = self.raft.metrics().borrow_watched().last_quorum_acked;
+        let mut unanswered_for = answered.map(|at| at.elapsed()).or(view.silence).unwrap_or_default();
+        simulated_bug!(SlowControllerKeepsSending => unanswered_for = Duration::ZERO);
+        if self.peers.is_none() || unanswered_for < CUT_OFF_AFTER {
+            self.resignation.set_cut_off(false);
+            return sleep(LEASE).await;
+        }
+
+        let is_cut_off = !majority_answers(self.peers.as_ref(), self.me, voters, self.log.last()).await;
+        let was_cut_off = self.resignation.set_cut_off(is_cut_off);
+        if is_cut_off && !was_cut_off {
+            tracing::warn!(
+                "no majority of the voters answers this controller within {HEARTBEAT_MS} ms: it sends no \
+                 heartbeats until they do, so that they can elect another"
+            );
+        }
+        sleep(if is_cut_off { CUT_OFF_PAUSE } else { LEASE }).await;
     }
 
     fn state_and_voters(&self) -> (ServerState, Voters) {

@@ -1,4 +1,4 @@
-//! Asks the voters until a majority agrees to an election.
+//! Asks the voters whether they agree to an election, until a majority has answered as needed.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -24,6 +24,28 @@ pub async fn majority_agrees(
     voters: &[BTreeSet<NodeId>],
     last_log_id: Option<LogId>,
 ) -> bool {
+    let agrees = |answer: &QuorumResponse| matches!(answer, QuorumResponse::MayElect(true));
+    ask_voters(peers, me, voters, last_log_id, agrees).await
+}
+
+/// Whether a majority of each set of voters answers this member as quickly as it has to answer heartbeats.
+pub async fn majority_answers(
+    peers: Option<&Arc<Peers>>,
+    me: NodeId,
+    voters: &[BTreeSet<NodeId>],
+    last_log_id: Option<LogId>,
+) -> bool {
+    ask_voters(peers, me, voters, last_log_id, |_| true).await
+}
+
+/// Whether the answers that count are a majority with this member. Unlike a heartbeat, the question renews no lease.
+async fn ask_voters(
+    peers: Option<&Arc<Peers>>,
+    me: NodeId,
+    voters: &[BTreeSet<NodeId>],
+    last_log_id: Option<LogId>,
+    counts: fn(&QuorumResponse) -> bool,
+) -> bool {
     let others: BTreeSet<NodeId> = voters.iter().flatten().copied().filter(|voter| *voter != me).collect();
     let mut responses = JoinSet::new();
     for voter in others {
@@ -32,15 +54,17 @@ pub async fn majority_agrees(
         responses.spawn(async move { (voter, send(&peers, voter, ANSWER_LIMIT, request).await) });
     }
 
-    let mut agreeing = BTreeSet::from([me]);
-    while !is_majority(voters, &agreeing)
+    let mut counted = BTreeSet::from([me]);
+    while !is_majority(voters, &counted)
         && let Some(answer) = responses.join_next().await
     {
-        if let Ok((voter, Ok(QuorumResponse::MayElect(true)))) = answer {
-            agreeing.insert(voter);
+        if let Ok((voter, Ok(answer))) = answer
+            && counts(&answer)
+        {
+            counted.insert(voter);
         }
     }
-    is_majority(voters, &agreeing)
+    is_majority(voters, &counted)
 }
 
 /// Whether these members can elect a leader.

@@ -96,6 +96,9 @@ impl Remote {
         if self.resignation.is_silent() {
             return Err(unreachable("this controller has resigned"));
         }
+        if self.resignation.is_cut_off() {
+            return Err(unreachable("no majority of the voters answers this controller in time"));
+        }
 
         let response = send(peers, self.id, option.hard_ttl(), request).await;
         response.map_err(|e| Unreachable::new(&e).into())

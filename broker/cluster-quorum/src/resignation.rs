@@ -1,5 +1,5 @@
 //! How the active controller resigns. Older versions of the broker cannot be handed the leadership, so it sends nothing for
-//! a while, and the others elect another.
+//! a while, and the others elect another. It also sends nothing as long as the voters do not answer it in time.
 
 use std::sync::{Mutex, MutexGuard};
 
@@ -19,6 +19,7 @@ pub struct Resignation(Mutex<State>);
 struct State {
     began_ms: Option<i64>,
     backoff: Backoff,
+    is_cut_off: bool,
 }
 
 impl Resignation {
@@ -40,6 +41,15 @@ impl Resignation {
 
     pub fn is_silent(&self) -> bool {
         self.state().began_ms.is_some_and(|began_ms| steady_ms() - began_ms < SILENCE_MS)
+    }
+
+    /// Sets whether this member is a leader that no majority answers in time. Returns the previous value.
+    pub fn set_cut_off(&self, is_cut_off: bool) -> bool {
+        std::mem::replace(&mut self.state().is_cut_off, is_cut_off)
+    }
+
+    pub fn is_cut_off(&self) -> bool {
+        self.state().is_cut_off
     }
 
     /// Whether other voters should go first in an election. As long as they cannot reach this voter, it cannot win anyway: it

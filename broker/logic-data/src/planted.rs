@@ -123,6 +123,8 @@ bugs! {
     TruncationForgetsProducer,
     /// A voter does not stand for election once its own log has its removal.
     DepartingVoterNeverStands,
+    /// A controller whose heartbeats are answered too late keeps sending them, so that no other is elected.
+    SlowControllerKeepsSending,
     /// A disk that was restored from a backup counts as current.
     RestoredDiskLeads,
     /// Committed offsets belong to the name of their topic, not to its id.

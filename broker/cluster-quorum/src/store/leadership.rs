@@ -15,15 +15,12 @@ use openraft::{Instant, RaftMetrics, ServerState};
 use tokio::time::timeout;
 
 use super::{MetadataStore, VOTERS_LIMIT, is_former, is_gone, redirect_to, stopping, storage_error};
-use crate::election;
+use crate::election::CUT_OFF_AFTER;
 use crate::members::committed_voters;
 use crate::state::QuorumState;
 
 /// A voter counts as caught up if it gets the committed entries within this time.
 const CATCH_UP_LIMIT: Duration = Duration::from_millis(500);
-
-/// A leader that no majority has answered for this long does not count as one.
-const CUT_OFF_AFTER: Duration = Duration::from_millis(2 * election::LEASE_MS);
 
 impl MetadataStore {
     /// Whether this broker is the active controller.

@@ -505,3 +505,38 @@ async fn a_broker_with_a_new_disk_does_not_count_as_the_voter_that_it_was() {
         () = check => {}
     }
 }
+
+/// Its heartbeats still arrive, but their answers come too late.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_controller_with_slow_links_lets_the_others_elect() {
+    let nodes = three().await;
+    let slow = leader(&nodes).await;
+    nodes[slow].peers().answers_delay_ms.store(600, Ordering::SeqCst);
+    until("another one leads", || (1..3).any(|n| nodes[(slow + n) % 3].store().leads())).await;
+    define(&nodes[(slow + 1) % 3], "one").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_controller_that_no_other_can_replace_continues_when_its_links_are_fast_again() {
+    let nodes = three().await;
+    let first = leader(&nodes).await;
+    for node in &nodes {
+        node.peers().answers_delay_ms.store(600, Ordering::SeqCst);
+    }
+    until("it no longer leads", || !nodes[first].store().leads()).await;
+    let has_stopped_sending = async || {
+        let raft = &nodes[(first + 1) % 3].store().raft;
+        let heard = raft.with_raft_state(|state| state.vote_last_modified()).await.unwrap();
+        heard.is_some_and(|at| at.elapsed() > Duration::from_millis(election::LEASE_MS))
+    };
+    let began = Instant::now();
+    while !has_stopped_sending().await {
+        assert!(began.elapsed() < Duration::from_secs(60), "its heartbeats do not end");
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+
+    // The others still get no answers in time, so they cannot elect.
+    nodes[first].peers().answers_delay_ms.store(0, Ordering::SeqCst);
+    until("it leads again", || nodes[first].store().leads()).await;
+    define(&nodes[first], "one").await;
+}

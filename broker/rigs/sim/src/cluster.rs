@@ -381,20 +381,22 @@ impl Cluster {
         }
     }
 
-    /// Until three brokers vote, the loss of the founder's disk needs `chronik quorum recover`. Returns the controller and the voters.
-    pub async fn wait_for_voters(&self) -> (HostId, Vec<HostId>) {
+    /// The controller and the voters, if this broker can tell them.
+    pub async fn quorum_by(&self, id: HostId) -> Option<(HostId, Vec<HostId>)> {
         let log = TopicData::default().with_topic_name(TopicName("__cluster_metadata".into()));
         let request = DescribeQuorumRequest::default()
             .with_topics(vec![log.with_partitions(vec![PartitionData::default()])]);
-        let members = |quorum: DescribeQuorumResponse| {
-            let log = quorum.topics.first()?.partitions.first()?;
-            let voters = log.current_voters.iter().map(|voter| voter.replica_id.0 as HostId);
-            Some((log.leader_id.0 as HostId, voters.collect::<Vec<HostId>>()))
-        };
+        let quorum: DescribeQuorumResponse = Route::to(id).call(1, &request).await?;
+        let log = quorum.topics.first()?.partitions.first().filter(|log| log.error_code == 0)?;
+        let voters = log.current_voters.iter().map(|voter| voter.replica_id.0 as HostId);
+        Some((log.leader_id.0 as HostId, voters.collect()))
+    }
 
+    /// Until three brokers vote, the loss of the founder's disk needs `chronik quorum recover`. Returns the controller and the voters.
+    pub async fn wait_for_voters(&self) -> (HostId, Vec<HostId>) {
         let deadline = now() + PATIENCE;
         loop {
-            if let Some((controller, voters)) = Route::to(1).call(1, &request).await.and_then(members)
+            if let Some((controller, voters)) = self.quorum_by(1).await
                 && voters.len() >= self.brokers.len().min(3)
             {
                 return (controller, voters);

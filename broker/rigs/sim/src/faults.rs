@@ -36,6 +36,10 @@ pub async fn inject(run: &Run) {
                 // Also while the broker has another fault.
                 damage(run, fault);
             } else if let Some(id) = pick(brokers.filter(|id| !run.cluster.broker(*id).is_busy.get())) {
+                let id = aimed(run, fault, id).await;
+                if run.cluster.broker(id).is_busy.get() {
+                    continue;
+                }
                 suffer(run, id, fault, pause(duration_ms(fault))).await;
             }
         }
@@ -69,7 +73,7 @@ fn duration_ms(fault: Fault) -> RangeInclusive<u64> {
 pub async fn outlast(run: &Run) {
     let is_tolerated = |fault: &&Fault| match fault {
         Fault::UnwritableDirectory | Fault::FailingStore | Fault::MissingStoreUrl => true,
-        Fault::HungDisk | Fault::FullDisk | Fault::CutLinks | Fault::Pause => {
+        Fault::HungDisk | Fault::FullDisk | Fault::CutLinks | Fault::SlowLinks | Fault::Pause => {
             !run.mix.has(Feature::SingleBroker)
         }
         _ => false,
@@ -79,6 +83,7 @@ pub async fn outlast(run: &Run) {
     let leaders = partitions_of(&metadata, Topic::Plain).map(|partition| partition.leader_id.0 as HostId);
     // Hidden damage of another broker would be a second fault.
     let id = pick(leaders).filter(|_| !run.mix.destroys_data()).unwrap_or(run.cluster.victim);
+    let id = if run.mix.destroys_data() { id } else { aimed(run, fault, id).await };
     let check = async {
         let [shown, deadline] = LASTING.map(|time| now() + time);
         while let Some(partition) = { run.records.borrow().not_written_since(shown) } {
@@ -89,6 +94,9 @@ pub async fn outlast(run: &Run) {
             );
             sleep(Duration::from_millis(500)).await;
         }
+        if fault == Fault::SlowLinks {
+            clients::voters::expect_controller_without(run, id).await;
+        }
         // Balancing may leave the broker with nothing to upload.
         let holds_uploads_back = fault == Fault::MissingStoreUrl && !run.mix.has(Feature::Balancing);
         if holds_uploads_back || run.store.content().trouble == Some(Trouble::Refusing) {
@@ -96,6 +104,14 @@ pub async fn outlast(run: &Run) {
         }
     };
     suffer(run, id, fault, check).await;
+}
+
+/// The broker that gets a fault in place of the `drawn` one. Slow links matter most for the active controller.
+async fn aimed(run: &Run, fault: Fault, drawn: HostId) -> HostId {
+    if fault != Fault::SlowLinks || one_in(3) {
+        return drawn;
+    }
+    run.cluster.quorum_by(drawn).await.map_or(drawn, |(controller, _)| controller)
 }
 
 fn with_disks(id: HostId, change: impl FnMut(&mut Disk)) {
@@ -138,6 +154,14 @@ async fn suffer(run: &Run, id: HostId, fault: Fault, meanwhile: impl Future<Outp
             cuts.iter().for_each(|cut| world(|world| world.cut(*cut)));
             meanwhile.await;
             cuts.iter().for_each(|cut| world(|world| world.mend(*cut)));
+        }
+        Fault::SlowLinks => {
+            // From 200 ms on, the answers to the controller's heartbeats come too late.
+            let delay_ms = number(100..=800);
+            tracing::info!("the links of broker {id} have a delay of {delay_ms} ms");
+            delay_links(run, id, delay_ms);
+            meanwhile.await;
+            delay_links(run, id, 0);
         }
         Fault::ClockStep => {
             let error_ms =
@@ -251,6 +275,13 @@ fn cuts_around(run: &Run, id: HostId) -> Vec<Cut> {
         _ => vec![Cut::Connections(other, id)],
     };
     others.into_iter().flat_map(cuts).collect()
+}
+
+/// Sets the delay between a broker and all others. Clients still reach it quickly.
+fn delay_links(run: &Run, id: HostId, delay_ms: u64) {
+    for other in run.cluster.brokers().filter(|other| *other != id) {
+        world(|world| world.set_delay(id, other, delay_ms * 1_000_000));
+    }
 }
 
 fn files_of(id: HostId, disk: usize, dir: &str) -> Vec<(PathBuf, Attr)> {

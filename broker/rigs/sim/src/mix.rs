@@ -105,6 +105,8 @@ listed! {
         MissingStoreUrl,
         /// While the machine is off, a file of a write-ahead log is removed, shortened, or overwritten from its start.
         LostWalFile,
+        /// The links between one broker, mostly the active controller, and the others delay each packet by hundreds of milliseconds.
+        SlowLinks,
     }
 }
 
@@ -146,7 +148,7 @@ impl Fault {
     }
 
     fn needs_replicas(self) -> bool {
-        self.destroys_data() || matches!(self, Fault::CutLinks | Fault::MissingStoreUrl)
+        self.destroys_data() || matches!(self, Fault::CutLinks | Fault::SlowLinks | Fault::MissingStoreUrl)
     }
 }
 
@@ -184,6 +186,7 @@ impl Mix {
         let is_drawn = |fault: &&Fault| match fault {
             Fault::FailingStore => has_tier && one_in(2),
             Fault::MissingStoreUrl if !has_tier => false,
+            Fault::SlowLinks => !is_single && one_in_aside(5),
             // It is left out beside unclean elections, and balancing is rare. The two have to meet in 1,000 seeds.
             Fault::LostWalFile if mix.features.contains(&Feature::Balancing) => {
                 one_in(2) && mix.features.iter().all(|feature| feature.can_meet(**fault))

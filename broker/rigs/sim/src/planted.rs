@@ -119,6 +119,7 @@ pub fn mix_for(bug: Bug) -> Mix {
         Bug::StaleIncarnationInSync => (&[], &[WipedDisk, CutLinks, Kill]),
         Bug::DecidedOnOldMetadata => (&[Moves, RecreatedTopics], &[Kill, CutLinks]),
         Bug::DepartingVoterNeverStands => (&[Moves, Decommissions], &[Kill]),
+        Bug::SlowControllerKeepsSending => (&[], &[SlowLinks]),
         Bug::OldSnapshotKept => (&[TinyLogs, RecreatedTopics], &[FullDisk, Kill]),
         Bug::StaleLeaseAccepted => (&[Drains], &[Pause]),
         Bug::RemovalsForgotten => (&[Compaction, Transactions], &[LongAbsence]),

@@ -1,15 +1,19 @@
-//! Interrupts changes of the voters, with their entries on every subset of the members. A majority that runs must elect a controller.
+//! A majority of the voters that works must elect a controller: beside a broker with slow links, and after a change of the
+//! voters was interrupted, with its entries on any subset of the members.
 
 use std::time::Duration;
 
+use kafka_protocol::messages::TopicName;
+use kafka_protocol::messages::create_topics_request::CreatableTopic;
 use reqwest::Method;
 use serde_json::Value;
 use tokio::time::{sleep, timeout};
 use uuid::Uuid;
 
-use super::Operator;
+use super::admin::{create_topic, delete_topic};
+use super::{Operator, Route, text};
 use crate::cluster::wait_until_ended;
-use crate::os::{Cut, Trap, now, world};
+use crate::os::{Cut, HostId, Trap, now, world};
 use crate::random::{one_in, pause, pick};
 use crate::report::ensure;
 use crate::run::Run;
@@ -40,6 +44,24 @@ fn after_first_voters(message: &[u8]) -> Option<u8> {
     const KEY: &[u8] = br#""configs":[["#;
     let sets = &message[message.windows(KEY.len()).position(|bytes| bytes == KEY)?..];
     sets.get(sets.iter().position(|byte| *byte == b']')? + 1).copied()
+}
+
+/// Checks that the metadata can be changed while the links of one broker are slow.
+pub async fn expect_controller_without(run: &Run, slow: HostId) {
+    let topic = CreatableTopic::default()
+        .with_name(TopicName(text("beside-slow-links")))
+        .with_num_partitions(1)
+        .with_replication_factor(1);
+    let change = async {
+        let mut route = Route::new(run);
+        let id = create_topic(&mut route, topic).await;
+        delete_topic(&mut route, id).await;
+    };
+    ensure!(
+        timeout(ELECTION_LIMIT, change).await.is_ok(),
+        "a majority elects",
+        "no topic can be created and deleted while the links of broker {slow} are slow"
+    );
 }
 
 /// To be called in a cluster of four brokers, before it has topics.

@@ -58,11 +58,20 @@ struct Socket {
     watch: Watch,
 }
 
+impl Socket {
+    /// Its own machine, and the one at the other end.
+    fn ends(&self) -> (HostId, HostId) {
+        (self.host, self.remote.map_or(0, |remote| remote.ip().octets()[3].into()))
+    }
+}
+
 #[derive(Default)]
 pub(super) struct Network {
     sockets: Vec<Socket>,
     listeners: BTreeMap<SocketAddrV4, usize>,
     cuts: Vec<Cut>,
+    /// What is added to the delay of each segment between two machines, by their ids in ascending order.
+    delays: BTreeMap<(HostId, HostId), Nanos>,
     trap: Option<Trap>,
     /// Sockets whose segments wait for a link or a machine.
     stalled: BTreeSet<usize>,
@@ -78,6 +87,11 @@ impl World {
             self.net.cuts.remove(index);
         }
         self.retransmit();
+    }
+
+    /// Sets the additional delay between two machines, in each direction.
+    pub fn set_delay(&mut self, one: HostId, other: HostId, delay: Nanos) {
+        self.net.delays.insert((one.min(other), one.max(other)), delay);
     }
 
     /// Returns the previous trap, unless it was sprung.
@@ -231,6 +245,8 @@ impl World {
             true => self.random.between(1_000_000, 100_000_000),
             false => self.random.between(20_000, 2_000_000),
         };
+        let (from, to) = self.net.sockets[id].ends();
+        let delay = delay + self.net.delays.get(&(from.min(to), from.max(to))).unwrap_or(&0);
         let outgoing = &mut self.net.sockets[id].outgoing;
         let at = outgoing.back().map_or(0, |(last, _)| *last).max(self.now + delay);
         outgoing.push_back((at, segment));
@@ -239,7 +255,7 @@ impl World {
 
     fn is_stalled(&self, id: usize) -> bool {
         let socket = &self.net.sockets[id];
-        let (from, to) = (socket.host, socket.remote.map_or(0, |remote| remote.ip().octets()[3].into()));
+        let (from, to) = socket.ends();
         let connections =
             if socket.is_opener { Cut::Connections(from, to) } else { Cut::Connections(to, from) };
         self.hosts[to].is_off
