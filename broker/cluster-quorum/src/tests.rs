@@ -508,7 +508,7 @@ fn a_disk_is_replaced_by_a_later_one() {
             [MetadataRecord::FeatureLevel { level: FEATURE_LEVEL }, joined(1), joined(2), joined(3)];
         let records: Vec<_> = records.into_iter().chain([register(registered)]).collect();
         let image = MetadataImage::from_records(local(), 0, &records).unwrap();
-        [1, 2, 3, 9].map(|n| super::store::is_replaced(&image, BrokerId(3), disk(n)))
+        [1, 2, 3, 9].map(|n| super::store::exclusion::is_replaced(&image, BrokerId(3), disk(n)))
     };
     assert_eq!(replaced(2), [true, false, false, false]);
     assert_eq!(replaced(3), [true, true, false, false]);

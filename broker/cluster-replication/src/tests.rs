@@ -619,6 +619,44 @@ async fn a_consumer_reads_from_the_follower_in_its_rack() {
     assert_eq!(values(fetch(&far, &ask(4)).await.records.unwrap()), ["c"]);
 }
 
+/// A leader whose requests are not sent, and the fetch of a follower that has all its records.
+async fn leader_without_follower(members: &[Member; 3], id: TopicIdPartition) -> (Arc<Partition>, Fetch) {
+    until("broker 1 is out of sync", || !state(&members[2]).isr.contains(&BrokerId(1))).await;
+    members[2].stop_replication().await;
+    let store = members[2].node.store();
+    store.reached(store.image().offset()).await;
+    let fetch = Fetch { leader_epoch: state(&members[2]).leader_epoch, ..Fetch::default() };
+    (members[2].partition(id), fetch)
+}
+
+/// The incarnations that the leader proposes for the ISR after a fetch of broker 1.
+fn proposed_after(leader: &Partition, epoch: BrokerEpoch, fetch: &Fetch) -> Vec<(BrokerId, BrokerEpoch)> {
+    assert!(leader.leader().fetched((BrokerId(1), epoch), fetch, steady_ms()).is_some());
+    let proposed = leader.leader().isr_change(steady_ms(), 3_600_000, |_| BrokerEpoch::default());
+    proposed.map(|(_, change)| change.isr).unwrap_or_default()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_fenced_broker_that_still_fetches_is_not_proposed() {
+    let (members, id) = replicated_with(3_600_000, 2).await;
+    members[0].node.controller().leave().await;
+    let (leader, fetch) = leader_without_follower(&members, id).await;
+    let epoch = members[0].replication.own_epoch().unwrap();
+    assert_eq!(proposed_after(&leader, epoch, &fetch), []);
+}
+
+/// The new incarnation may have lost its disk.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_repeated_proposal_does_not_name_a_follower_that_has_restarted_since() {
+    let (members, id) = replicated().await;
+    members[0].stop_replication().await;
+    let (leader, fetch) = leader_without_follower(&members, id).await;
+    let first = members[0].replication.own_epoch().unwrap();
+    assert!(proposed_after(&leader, first, &fetch).contains(&(BrokerId(1), first)));
+    let second = BrokerEpoch(first.0 + 100);
+    assert!(!proposed_after(&leader, second, &fetch).contains(&(BrokerId(1), second)));
+}
+
 #[test]
 fn answers_arrive_with_their_records() {
     use chronik_base_protocol::ids::LeaderEpoch;

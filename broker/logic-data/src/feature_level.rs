@@ -104,3 +104,6 @@ pub const LOSSES_LEVEL: u16 = 14;
 /// From this feature level on, the metadata records which eligible replicas have crashed, and their logs are compared before
 /// one of them leads (ADR 0024).
 pub const COMPARISON_LEVEL: u16 = 15;
+
+/// From this feature level on, the tier records the damage at which uploads wait, and the losses that were accepted.
+pub const TIER_LOSSES_LEVEL: u16 = 15;

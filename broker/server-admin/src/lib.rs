@@ -64,7 +64,10 @@ pub use restart::AffectedPartition;
 use restart::{DiskLossResponse, PostRestartResponse, PreRestartResponse};
 use serde::de::DeserializeOwned;
 use serde_json::json;
-pub use tier::{DeletedTopicView, ResumedCleanup, TierStatus, TieredPartition, TieredTopic, UndeleteRequest};
+pub use tier::{
+    AcceptLossRequest, AcceptedLoss, DeletedTopicView, ResumedCleanup, TierStatus, TieredPartition,
+    TieredTopic, UndeleteRequest,
+};
 use tokio::net::TcpListener;
 pub use views::{Cluster, ClusterBroker, Identity, PartitionCounts};
 

@@ -21,7 +21,9 @@ use super::give_up::{GiveUpRequest, GiveUpResponse, give_up};
 use super::maintenance::{self, LeaseHolder, LeaseResponse, Progress};
 use super::recopy::{RecopyResponse, recopy};
 use super::status::{Status, status};
-use super::tier::{self, ResumedCleanup, TierStatus, TieredPartition, UndeleteRequest};
+use super::tier::{
+    self, AcceptLossRequest, AcceptedLoss, ResumedCleanup, TierStatus, TieredPartition, UndeleteRequest,
+};
 use super::{
     Admin, CONFIG_BYTES_MAX, Cluster, ConfigCheck, DiskLossResponse, Failure, Identity, PostRestartResponse,
     PreRestartResponse, link,
@@ -163,6 +165,11 @@ fn add_tier(api: &mut Routes) {
     let summary = "Restore a deleted topic from the tier";
     let call = api.add::<UndeleteRequest, _>(POST, "/v1/tier/undelete", tier::undelete, summary);
     call["requestBody"] = json!({ "required": true, "content": topic });
+
+    let partition = api.content::<AcceptLossRequest>();
+    let summary = "Let consumers and uploads skip the records that a partition has lost before their upload";
+    let call = api.add::<AcceptedLoss, _>(POST, "/v1/tier/accept-loss", tier::accept_loss, summary);
+    call["requestBody"] = json!({ "required": true, "content": partition });
 
     let summary = "Let retention and compaction delete restored records";
     api.add::<ResumedCleanup, _>(POST, "/v1/tier/resume-cleanup", tier::resume_cleanup, summary);

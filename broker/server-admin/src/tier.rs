@@ -1,4 +1,4 @@
-//! What is in the tier, and bringing deleted topics back from it.
+//! What is in the tier, accepting its losses, and bringing deleted topics back from it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -7,13 +7,14 @@ use axum::body::Bytes;
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::{Extension, Json};
-use chronik_base_protocol::ids::kafka_text;
+use chronik_base_protocol::ids::{TopicIdPartition, kafka_text};
 use chronik_cluster_peer::message::monitoring::Filter;
 use chronik_cluster_peer::message::monitoring::TierReport;
-use chronik_logic_controller::{BrokerRequest, require_level};
-use chronik_logic_data::feature_level::TIER_LEVEL;
+use chronik_logic_controller::{BrokerAnswer, BrokerRequest, TierChange, require_level};
+use chronik_logic_data::feature_level::{TIER_LEVEL, TIER_LOSSES_LEVEL};
 use chronik_logic_data::metadata::config::settings;
 use chronik_logic_data::metadata::{MetadataImage, TopicImage};
+use chronik_logic_data::tier::{Loss, LossKind, TierOp, losses};
 use chronik_server_kafka::monitoring::report;
 use futures::future::join_all;
 use schemars::JsonSchema;
@@ -29,7 +30,7 @@ pub struct TierStatus {
     /// By broker id. Null for a broker that has no tier, or does not answer.
     pub brokers: BTreeMap<i32, Option<TierReport>>,
     pub topics: Vec<TieredTopic>,
-    /// The first hundred partitions that lack records in the tier.
+    /// The first hundred losses of records that cannot be uploaded, those that are not accepted first.
     #[serde(default)]
     pub gaps: Vec<String>,
     /// The number of partitions that keep deleted records until the recovery point has passed their deletion.
@@ -93,6 +94,19 @@ pub struct UndeleteRequest {
     pub name: String,
 }
 
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct AcceptLossRequest {
+    pub topic: String,
+    pub partition: i32,
+}
+
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+pub struct AcceptedLoss {
+    /// What consumers skip from now on. Null if the partition had no loss to accept.
+    pub description: Option<String>,
+}
+
 pub async fn status(State(admin): State<Arc<Admin>>) -> Result<Json<TierStatus>, Failure> {
     let broker = admin.started()?;
     let image = broker.metadata.image();
@@ -105,11 +119,13 @@ pub async fn status(State(admin): State<Arc<Admin>>) -> Result<Json<TierStatus>,
     let uncopied_partitions = uncopied_partitions(&image, &brokers);
     let states = image.tier().states.iter().filter(|(id, _)| image.topic_by_id(id.topic_id).is_some());
     let pending_deletions = states.filter(|(_, state)| state.pending_start.is_some()).count();
+    let mut losses: Vec<Loss<'_>> = losses(&image).collect();
+    losses.sort_by_key(|loss| loss.kind == LossKind::Accepted);
 
     Ok(Json(TierStatus {
         brokers,
         topics: image.topics().filter_map(|topic| tiered_topic(&image, topic)).collect(),
-        gaps: image.tier_gaps().take(100).collect(),
+        gaps: losses.iter().take(100).map(Loss::to_string).collect(),
         pending_deletions,
         deleted_topics: deleted_topics(&image, grace_ms),
         restored_from: image.tier().restore.as_ref().map(|restore| restore.cluster_id.clone()),
@@ -183,6 +199,41 @@ pub async fn resume_cleanup(State(admin): State<Arc<Admin>>) -> Result<Json<Resu
         tracing::info!("retention and compaction apply to the restored records, as requested");
     }
     Ok(Json(ResumedCleanup { was_paused }))
+}
+
+pub async fn accept_loss(
+    State(admin): State<Arc<Admin>>,
+    body: Bytes,
+) -> Result<(Extension<Details>, Json<AcceptedLoss>), Failure> {
+    let broker = admin.started()?;
+    let request: AcceptLossRequest = parse_body(&body, "a topic and a partition")?;
+    // The loss may have been recorded a moment ago.
+    ask(broker, BrokerRequest::CatchUp).await?;
+    let image = broker.metadata.image();
+    require_level(&image, TIER_LOSSES_LEVEL, "Accepting a loss in the tier")?;
+
+    let topic = image.topic(&request.topic).ok_or_else(|| Failure::no_topic(&request.topic))?;
+    let id = TopicIdPartition { topic_id: topic.id, partition: request.partition };
+    let Some(partition) = image.partition(id) else {
+        let why = format!("the topic {:?} has no partition {}", request.topic, request.partition);
+        return Err(Failure::new(StatusCode::NOT_FOUND, why));
+    };
+    let details = Extension(Details(serde_json::json!(request)));
+    let Some(offsets) = image.tier().states.get(&id).and_then(|state| state.unaccepted_loss()) else {
+        return Ok((details, Json(AcceptedLoss { description: None })));
+    };
+
+    // Changes of the tier are made in the name of the partition's leader.
+    let op = TierOp::AcceptLoss(offsets.clone());
+    let changes = vec![TierChange { partition: id, leader_epoch: partition.leader_epoch, op }];
+    let answer = ask(broker, BrokerRequest::ChangeTiers { broker_id: partition.leader, changes }).await?;
+    if let BrokerAnswer::Isrs(results) = answer {
+        results.into_iter().collect::<Result<(), _>>()?;
+    }
+
+    let loss = Loss { topic: &topic.name, partition: id.partition, offsets, kind: LossKind::Accepted };
+    tracing::warn!("{loss}");
+    Ok((details, Json(AcceptedLoss { description: Some(loss.to_string()) })))
 }
 
 pub async fn undelete(

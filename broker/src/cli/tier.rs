@@ -9,7 +9,9 @@ mod verify;
 use std::io::Write;
 
 use anyhow::{Result, bail};
-use chronik_server_admin::{DeletedTopicView, Failure, ResumedCleanup, TierStatus, UndeleteRequest};
+use chronik_server_admin::{
+    AcceptLossRequest, AcceptedLoss, DeletedTopicView, Failure, ResumedCleanup, TierStatus, UndeleteRequest,
+};
 use clap::{Args, Subcommand};
 use reqwest::Method;
 
@@ -43,6 +45,16 @@ enum Command {
         /// New name for the topic
         #[arg(long = "as", value_name = "NAME")]
         name: Option<String>,
+        #[command(flatten)]
+        cluster: ClusterOptions,
+    },
+    /// Let consumers and uploads skip the records that a partition has lost before their upload
+    AcceptLoss {
+        /// Name of the topic
+        topic: String,
+        /// The partition that `chronik tier status` names
+        #[arg(long, short)]
+        partition: i32,
         #[command(flatten)]
         cluster: ClusterOptions,
     },
@@ -95,6 +107,9 @@ async fn execute(command: Command, out: &mut impl Write) -> Result<()> {
         Command::Undelete { topic, name, cluster } => {
             undelete(&mut cluster.connect().await?, &topic, name, out).await
         }
+        Command::AcceptLoss { topic, partition, cluster } => {
+            accept_loss(&mut cluster.connect().await?, &AcceptLossRequest { topic, partition }, out).await
+        }
         Command::ResumeCleanup { cluster } => resume_cleanup(&mut cluster.connect().await?, out).await,
         Command::Clusters { json, store } => store::list_clusters(&*store.open()?, json, out).await,
         Command::Topics { json, backup } => {
@@ -105,6 +120,17 @@ async fn execute(command: Command, out: &mut impl Write) -> Result<()> {
         Command::Backups(args) => backups::run(&args, out).await,
         Command::Verify(args) => verify::run(&args, out).await,
     }
+}
+
+async fn accept_loss(
+    admin: &mut AdminServer,
+    request: &AcceptLossRequest,
+    out: &mut impl Write,
+) -> Result<()> {
+    let accepted: AcceptedLoss =
+        admin.call(Method::POST, "/v1/tier/accept-loss", serde_json::to_vec(request)?).await?;
+    let unchanged = || format!("{}-{} has no loss to accept", request.topic, request.partition);
+    Ok(writeln!(out, "{}.", accepted.description.unwrap_or_else(unchanged))?)
 }
 
 async fn resume_cleanup(admin: &mut AdminServer, out: &mut impl Write) -> Result<()> {

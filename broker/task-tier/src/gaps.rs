@@ -1,42 +1,70 @@
-//! Records that a leader cannot upload, because it has lost them.
+//! Records that a leader cannot upload, because it has lost them. Consumers get an error there until an administrator accepts
+//! the loss.
+//!
+//! Uploads wait at damaged records, so that a repair still makes the tier complete. They continue after them once the loss is
+//! accepted, or if the disk would fill up otherwise. The damaged segment is set aside first, since retention deletes it then.
 
 use std::ops::Range;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 use chronik_base_protocol::ids::Offset;
-use chronik_logic_data::feature_level::BACKUP_DETAILS_LEVEL;
-use chronik_logic_data::tier::{Head, ObjectId, TierOp, TierState};
+use chronik_logic_controller::require_level;
+use chronik_logic_data::feature_level::{BACKUP_DETAILS_LEVEL, TIER_LOSSES_LEVEL};
+use chronik_logic_data::tier::{Head, Loss, LossKind, ObjectId, TierOp, TierState};
 use chronik_store_disk::partition::tier::Uploadable;
-use tokio::time::Instant;
 
 use super::Failure;
 use super::leaders::PartitionLeader;
 
-/// Bytes that cannot be read may be readable again after a restart. Once they are skipped, their segment would be deleted.
-const UNREADABLE_WAIT: Duration = Duration::from_secs(3600);
-
 impl PartitionLeader {
-    /// Lets uploads continue after the records at `base`, if these are damaged. Returns whether it has done so.
-    pub(super) async fn skip_damage(&self, base: Offset) -> Result<bool, Failure> {
+    /// Lets uploads continue after the records at `base`, if these are damaged. Returns whether it has done so, and fails
+    /// while uploads have to wait there.
+    pub(super) async fn skip_damage(
+        &self,
+        state: &TierState,
+        log: &Uploadable,
+        base: Offset,
+    ) -> Result<bool, Failure> {
+        // Another replica may have the records. A loss that was accepted before that replica was added still counts.
+        if log.has_other_replicas && !state.has_accepted(&(base..base + 1)) {
+            return Ok(false);
+        }
         let damage = self.partition.uploader().damage().await?;
         let Some(part) = damage.iter().find(|part| (part.from_offset..part.to_offset).contains(&base)) else {
             return Ok(false);
         };
-        if part.is_unreadable && self.unreadable_since.get_or_init(Instant::now).elapsed() < UNREADABLE_WAIT {
-            return Ok(false);
+
+        let lost = base..part.to_offset.min(log.end);
+        if !state.has_accepted(&lost) && !self.partition.is_disk_short() {
+            return Err(self.wait_at_damage(state, lost).await);
         }
 
-        let damaged = part.from_offset..part.to_offset;
-        self.record_gap(base..damaged.end).await?;
-        tracing::error!(
-            partition = self.partition.name(),
-            "the offsets {base} to {} are damaged in the only replica, and will be missing in the tier. \
-             Uploads continue after them",
-            damaged.end - 1
-        );
-        self.skipped_end.store(damaged.end, Ordering::Relaxed);
+        let kept = match self.partition.uploader().set_aside_damaged(base).await? {
+            Some(path) => format!("The damaged segment is kept as {}", path.display()),
+            None => "Their segment is missing".to_string(),
+        };
+        if state.has_accepted(&lost) {
+            tracing::warn!("{}. Uploads continue after them. {kept}", self.loss(&lost, LossKind::Accepted));
+        } else {
+            self.record_gap(&lost).await?;
+            let loss = self.loss(&lost, LossKind::Gap);
+            tracing::error!("{loss}. Uploads continue after them, because disk space is low. {kept}");
+        }
+        self.skipped_end.store(lost.end, Ordering::Relaxed);
         Ok(true)
+    }
+
+    /// Records the damage, so that its loss can be accepted. Returns the failure of the upload.
+    async fn wait_at_damage(&self, state: &TierState, damaged: Range<Offset>) -> Failure {
+        let loss = self.loss(&damaged, LossKind::Damaged);
+        let can_record = self.tier.metadata.image().feature_level() >= TIER_LOSSES_LEVEL;
+        if can_record && state.damaged.as_ref() != Some(&damaged) {
+            if let Err(failure) = self.commit(TierOp::Damaged(damaged)).await {
+                return failure;
+            }
+            tracing::error!("{loss}");
+        }
+        Failure::Other(loss.to_string())
     }
 
     /// Handles a log that begins after the tier's end. If `chronik quorum recover` has lost commits, the store still
@@ -67,19 +95,32 @@ impl PartitionLeader {
             }
         }
 
-        tracing::error!(
-            partition = self.partition.name(),
-            "the offsets {} to {} are neither in the tier nor on this broker. Consumers skip them",
-            state.end(),
-            log.start - 1
-        );
-        self.record_gap(state.end()..log.start).await
+        let lost = state.end()..log.start;
+        if !state.has_accepted(&lost) {
+            self.record_gap(&lost).await?;
+            tracing::error!(
+                "{}. They are neither in the tier nor on this broker",
+                self.loss(&lost, LossKind::Gap)
+            );
+        }
+        Ok(())
     }
 
-    async fn record_gap(&self, offsets: Range<Offset>) -> Result<(), Failure> {
-        if self.tier.metadata.image().feature_level() < BACKUP_DETAILS_LEVEL {
-            return Ok(());
-        }
-        self.commit(TierOp::Gap(offsets)).await
+    /// Uploads must not continue after a gap that the metadata lacks, since consumers would skip it unnoticed.
+    async fn record_gap(&self, lost: &Range<Offset>) -> Result<(), Failure> {
+        let what = format!("Leaving out the lost offsets {} to {}", lost.start, lost.end - 1);
+        require_level(&self.tier.metadata.image(), BACKUP_DETAILS_LEVEL, &what)
+            .map_err(|e| Failure::Other(e.message))?;
+        self.commit(TierOp::Gap(lost.clone())).await
+    }
+
+    /// The gap at which consumers stop, although uploads continue.
+    pub(super) fn unaccepted_gap(&self) -> Option<Loss<'_>> {
+        Some(self.loss(self.partition.tier()?.gap.as_ref()?, LossKind::Gap))
+    }
+
+    fn loss(&self, offsets: &Range<Offset>, kind: LossKind) -> Loss<'_> {
+        let partition = self.partition.id.partition;
+        Loss { topic: &self.partition.topic, partition, offsets: offsets.clone(), kind }
     }
 }

@@ -38,8 +38,6 @@ pub(super) struct PartitionLeader {
     pub eligible_end: AtomicI64,
     /// The end of the damaged records that uploads leave out.
     pub skipped_end: AtomicI64,
-    /// When uploads first met bytes that cannot be read.
-    pub unreadable_since: OnceLock<Instant>,
     /// The log's end when this leader began. Earlier records come from other leaders, so their age is unknown.
     inherited_end: OnceLock<Offset>,
 }
@@ -132,7 +130,6 @@ impl PartitionLeader {
             lag: Mutex::new(Lag::new(Instant::now())),
             eligible_end: AtomicI64::new(Offset::MAX),
             skipped_end: AtomicI64::new(0),
-            unreadable_since: OnceLock::new(),
             inherited_end: OnceLock::new(),
         }
     }

@@ -36,6 +36,10 @@ impl Tier {
             report.lag_bytes += bytes;
             report.size_bytes += led.partition.tier().map_or(0, |state| state.bytes());
 
+            if report.error.is_none() {
+                report.error = led.unaccepted_gap().map(|gap| format!("has lost records: {gap}"));
+            }
+
             // Such a partition refuses clients until its leader has taken the tier's records over.
             if led.partition.takeover(led.epoch).can_begin() {
                 report.waiting_partitions += 1;

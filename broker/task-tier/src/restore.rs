@@ -7,7 +7,7 @@ use chronik_logic_controller::{brokers_awaited, restore_steps, resume_cleanup};
 use chronik_logic_data::link::status::some_of;
 use chronik_logic_data::metadata::tier::Restore;
 use chronik_logic_data::metadata::{MetadataImage, MetadataRecord};
-use chronik_logic_data::tier::Backup;
+use chronik_logic_data::tier::{Backup, losses};
 use chronik_node_config::time::show;
 use tokio::time::sleep;
 
@@ -138,8 +138,8 @@ impl Tier {
             );
         }
 
-        for gap in source.tier_gaps() {
-            tracing::warn!("{gap}");
+        for loss in losses(&self.metadata.image()) {
+            tracing::warn!("{loss}");
         }
         let behind = backup.recovery_points().map(|points| points.topics_behind(source)).unwrap_or_default();
         if !behind.is_empty() {

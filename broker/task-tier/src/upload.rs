@@ -216,9 +216,8 @@ impl PartitionLeader {
         let end = if self.needs_full_upload(progress, state, log, purpose, is_due).await? {
             self.upload_full_log(state, purpose).await?
         } else if is_due {
-            // Damaged records are skipped only as a last resort: another replica may have them, and a backup could lose a
-            // tombstone or a marker with them.
-            if !is_backup && !log.has_other_replicas && self.skip_damage(base).await? {
+            // A backup never leaves out damaged records, since it could lose a tombstone or a marker with them.
+            if !is_backup && self.skip_damage(state, log, base).await? {
                 return Ok(Step::Advanced);
             }
             self.append(progress, state, base..limit, purpose).await?

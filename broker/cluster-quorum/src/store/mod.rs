@@ -4,7 +4,7 @@
 //! is the active controller, and the only one that makes changes.
 
 mod change;
-mod exclusion;
+pub(crate) mod exclusion;
 mod leadership;
 mod open;
 mod raft_messages;

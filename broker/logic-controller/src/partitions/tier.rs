@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use chronik_base_protocol::ids::{BrokerId, LeaderEpoch, TopicIdPartition};
-use chronik_logic_data::feature_level::TIER_LEVEL;
+use chronik_logic_data::feature_level::{TIER_LEVEL, TIER_LOSSES_LEVEL};
 use chronik_logic_data::metadata::config::Resolver;
 use chronik_logic_data::metadata::config::tier::{ALL_TOPICS, ENABLE, URL, has_store};
 use chronik_logic_data::metadata::image::ConfigMap;
@@ -66,6 +66,10 @@ fn change_tier(
             ResponseError::FencedLeaderEpoch,
             "The requesting broker is not the partition's leader.",
         );
+    }
+
+    if matches!(op, TierOp::Damaged(_) | TierOp::AcceptLoss(_)) {
+        require_level(image, TIER_LOSSES_LEVEL, "Accepting a loss in the tier")?;
     }
 
     let config = &topic.config;

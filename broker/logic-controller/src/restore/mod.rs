@@ -105,7 +105,7 @@ pub(super) fn moved(image: &MetadataImage, partition: TopicIdPartition, state: &
         mark: None,
         is_marked: false,
         copy_until,
-        ..state.clone()
+        ..state.without_losses_after_end()
     };
     MetadataRecord::Tier { partition, state: Some(Box::new(state)) }
 }

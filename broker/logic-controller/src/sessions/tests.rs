@@ -688,7 +688,7 @@ fn a_controller_does_not_resign_for_brokers_whose_disks_cannot_elect_another() {
 #[test]
 fn the_last_controller_leaves_no_leader_waiting_for_it() {
     let image = replicated(&cluster(&[(1, None), (2, None)]), "t", &[2, 1], 1);
-    let image = in_sync(&image, "t", &[2]);
+    let image = in_sync(&image, &[2]);
     let partition_epoch = |image: &MetadataImage| image.topic("t").unwrap().partitions[0].partition_epoch;
     let mut sessions = Sessions::new(TIMEOUT_MS, 0);
     sessions.reached(voters(&[1]), |_| Some(0), 0);

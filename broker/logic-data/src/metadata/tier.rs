@@ -38,21 +38,6 @@ pub struct BackupHistory {
 }
 
 impl MetadataImage {
-    /// For each partition whose records in the tier have a gap, a sentence that says so.
-    pub fn tier_gaps(&self) -> impl Iterator<Item = String> {
-        self.tier().states.iter().filter_map(|(id, state)| {
-            let gap = state.gap.as_ref()?;
-            let topic = self.topic_by_id(id.topic_id)?;
-            Some(format!(
-                "{}-{} lacks records within the offsets {} to {}, which were lost before their upload",
-                topic.name,
-                id.partition,
-                gap.start,
-                gap.end - 1
-            ))
-        })
-    }
-
     pub fn backup_history(&self) -> Option<BackupHistory> {
         self.tier().owner?.history
     }

@@ -5,6 +5,7 @@
 //! metadata allows restoring the cluster from the store alone.
 
 mod backup;
+mod losses;
 pub mod object;
 mod recovery_points;
 mod sealed;
@@ -12,6 +13,7 @@ mod sealed;
 mod tests;
 
 pub use backup::{Backup, BackupDetails};
+pub use losses::{Loss, LossKind, losses};
 pub use object::{Chunk, Footer, ObjectBuilder};
 pub use recovery_points::RecoveryPoints;
 pub use sealed::FormatError;

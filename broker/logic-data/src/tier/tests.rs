@@ -161,3 +161,34 @@ fn a_downloaded_log_is_not_served_before_it_is_flushed() {
     log.replicate(&BatchBuilder::new().at(0, LeaderEpoch(0)).record(0, None, None).build(), 0).unwrap();
     assert!(!log.awaits_tier() && log.lacks_tiered_records());
 }
+
+/// A state with the offsets 0 to 4, after these operations.
+fn state_after(ops: &[TierOp]) -> TierState {
+    let uploaded = TierState::empty(TopicId::default(), 0, 1).after(&append(1, 0..5), 1).unwrap().unwrap();
+    ops.iter().fold(uploaded, |state, op| state.after(op, 1).unwrap().unwrap())
+}
+
+#[test]
+fn damage_that_was_repaired_is_no_loss() {
+    assert_eq!(state_after(&[TierOp::Damaged(5..7)]).unaccepted_loss(), Some(5..7));
+    assert_eq!(state_after(&[TierOp::Damaged(5..7), append(1, 5..9)]).unaccepted_loss(), None);
+}
+
+#[test]
+fn an_administrator_accepts_only_the_loss_that_was_shown() {
+    let state = state_after(&[TierOp::Gap(5..7), append(1, 7..9), TierOp::Damaged(9..10)]);
+    assert_eq!(state.after(&TierOp::AcceptLoss(5..7), 1), Err(StaleOp));
+
+    let state =
+        state_after(&[TierOp::Gap(5..7), TierOp::AcceptLoss(5..7), append(1, 7..9), TierOp::Gap(9..10)]);
+    assert_eq!((state.has_accepted(&(5..7)), state.unaccepted_loss()), (true, Some(9..10)));
+    assert_eq!(state.after(&TierOp::Gap(5..7), 1), Err(StaleOp), "the next leader does not report it again");
+}
+
+#[test]
+fn a_restored_log_inherits_no_loss_of_offsets_that_it_will_use_again() {
+    let ops = [TierOp::Gap(5..7), append(1, 7..9), TierOp::Damaged(9..10), TierOp::AcceptLoss(5..10)];
+    let waiting = state_after(&ops[..3]).without_losses_after_end();
+    assert_eq!(waiting.unaccepted_loss(), Some(5..7));
+    assert_eq!(state_after(&ops).without_losses_after_end().accepted, Some(5..9));
+}

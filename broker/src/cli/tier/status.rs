@@ -86,7 +86,10 @@ fn print_backlog(status: &TierStatus, out: &mut impl Write) -> Result<()> {
             "Deleted records of {partitions} are kept until the recovery point has passed their deletion."
         )?;
     }
-    for gap in &status.gaps {
+    // A broker's error, which is printed above, may be one of these.
+    let errors: Vec<&String> =
+        status.brokers.values().flatten().filter_map(|tier| tier.error.as_ref()).collect();
+    for gap in status.gaps.iter().filter(|gap| !errors.iter().any(|error| error.ends_with(*gap))) {
         writeln!(out, "{gap}.")?;
     }
     Ok(())

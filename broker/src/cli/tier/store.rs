@@ -9,7 +9,7 @@ use anyhow::{Result, ensure};
 use chronik_client::readable;
 use chronik_logic_data::link::status::some_of;
 use chronik_logic_data::metadata::MetadataImage;
-use chronik_logic_data::tier::Backup;
+use chronik_logic_data::tier::{Backup, losses};
 use chronik_node_config::{BrokerArgs, Config, ProcessContext};
 use chronik_store_tier::{Store, StoreMetrics};
 use chronik_task_tier::backup_at;
@@ -69,8 +69,8 @@ impl BackupOptions {
 
 pub fn list_topics(backup: &Backup, json: bool, out: &mut impl Write) -> Result<()> {
     let image = backup.image()?;
-    for gap in image.tier_gaps() {
-        note(gap);
+    for loss in losses(&image) {
+        note(loss.to_string());
     }
 
     // A backup without recovery points by topic has only the one of the cluster.

@@ -726,6 +726,16 @@ fn without_a_quorum_the_cluster_is_unavailable_before_kubernetes_notices() {
 }
 
 #[test]
+fn the_votes_of_replaced_disks_count_for_the_size_of_the_quorum() {
+    let mut scenario = three(&[0, 1]);
+    assert!(scenario.facts.has_quorum());
+    for view in scenario.facts.answers.values_mut().filter_map(|answers| answers.cluster.as_mut()) {
+        view.replaced_voters = 2;
+    }
+    assert!(!scenario.facts.has_quorum(), "two of five");
+}
+
+#[test]
 fn a_cluster_with_a_broker_down_is_not_redundant() {
     let with = |responding: &[i32]| {
         let mut scenario = three(responding);

@@ -7,6 +7,8 @@
 //! replaced or dropped. An upload that began in generation 40 is refused if a `Clear` has led to generation 45 meanwhile.
 //!
 //! *Garbage* is objects that are no longer needed. A *mark* is a snapshot of the state, by which they are deleted later.
+//!
+//! A *loss* is records that cannot be uploaded. It is an error for consumers until an administrator accepts it.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -42,9 +44,15 @@ pub struct TierState {
     pub copy_until: Option<Offset>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub copied: Option<CopiedObjects>,
-    /// The smallest range that covers all offsets that were lost before their upload.
+    /// The smallest range that covers all offsets that uploads have left out, and whose loss is not accepted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub gap: Option<Range<Offset>>,
+    /// The damaged records at which uploads wait, until they are repaired or their loss is accepted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub damaged: Option<Range<Offset>>,
+    /// The smallest range that covers all accepted losses.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub accepted: Option<Range<Offset>>,
 }
 
 /// The objects up to `end` are read from the copies that `cluster` has made of them, whichever cluster has uploaded them.
@@ -103,8 +111,12 @@ pub enum TierOp {
     Mark { swept_ms: Option<i64>, now_ms: i64 },
     /// The objects up to [`TierState::copy_until`] are copied: all, or those that are not missing.
     Copied { objects: CopiedObjects, is_complete: bool },
-    /// These offsets cannot be uploaded. From feature level 11 on.
+    /// Uploads leave out these offsets, whose loss is not accepted. From feature level 11 on.
     Gap(Range<Offset>),
+    /// Uploads wait at these damaged offsets. From feature level 15 on.
+    Damaged(Range<Offset>),
+    /// An administrator accepts the [loss](TierState::unaccepted_loss) of these offsets. From feature level 15 on.
+    AcceptLoss(Range<Offset>),
     /// Nothing of the partition is left in the store.
     Remove { generation: u64 },
 }
@@ -112,6 +124,12 @@ pub enum TierOp {
 /// A [`TierOp`] is refused, because the partition has changed since its leader asked for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StaleOp;
+
+/// The smallest range that covers both.
+fn covering(known: &Option<Range<Offset>>, more: &Range<Offset>) -> Range<Offset> {
+    let known = known.as_ref().unwrap_or(more);
+    known.start.min(more.start)..known.end.max(more.end)
+}
 
 impl TierState {
     pub fn empty(directory: TopicId, start: Offset, generation: u64) -> TierState {
@@ -126,6 +144,8 @@ impl TierState {
             copy_until: None,
             copied: None,
             gap: None,
+            damaged: None,
+            accepted: None,
         }
     }
 
@@ -152,6 +172,31 @@ impl TierState {
     /// The page of all records that can be read from the tier, so that the brokers need not keep them.
     pub fn readable(&self) -> Option<&Entry> {
         self.head.as_ref().filter(|head| !head.is_backup).map(|head| &head.page)
+    }
+
+    /// The smallest range that covers the losses that an administrator has yet to accept.
+    pub fn unaccepted_loss(&self) -> Option<Range<Offset>> {
+        self.damaged.as_ref().map(|damaged| covering(&self.gap, damaged)).or(self.gap.clone())
+    }
+
+    /// Whether the loss of all these offsets is accepted.
+    pub fn has_accepted(&self, lost: &Range<Offset>) -> bool {
+        self.accepted
+            .as_ref()
+            .is_some_and(|accepted| accepted.start <= lost.start && lost.end <= accepted.end)
+    }
+
+    /// The state without the losses from its end on, for a log that continues there with other records.
+    pub fn without_losses_after_end(&self) -> TierState {
+        let below_end = |lost: &Option<Range<Offset>>| {
+            lost.as_ref().map(|lost| lost.start..lost.end.min(self.end())).filter(|lost| !lost.is_empty())
+        };
+        TierState {
+            gap: below_end(&self.gap),
+            accepted: below_end(&self.accepted),
+            damaged: None,
+            ..self.clone()
+        }
     }
 
     /// The state after `op`; `None` if `op` removes it. `generation` must be greater than all earlier ones.
@@ -188,9 +233,15 @@ impl TierState {
                 ..unmarked
             },
             TierOp::Gap(lost) => {
-                let known = self.gap.as_ref().unwrap_or(lost);
-                TierState { gap: Some(known.start.min(lost.start)..known.end.max(lost.end)), ..self.clone() }
+                TierState { gap: Some(covering(&self.gap, lost)), damaged: None, ..self.clone() }
             }
+            TierOp::Damaged(offsets) => TierState { damaged: Some(offsets.clone()), ..self.clone() },
+            TierOp::AcceptLoss(lost) => TierState {
+                accepted: Some(covering(&self.accepted, lost)),
+                gap: None,
+                damaged: None,
+                ..self.clone()
+            },
             TierOp::Remove { .. } => return Ok(None),
         };
 
@@ -202,13 +253,19 @@ impl TierState {
         }
         next.pending_start.take_if(|offset| *offset <= next.start);
         next.gap.take_if(|gap| gap.end <= next.start);
+        next.accepted.take_if(|accepted| accepted.end <= next.start);
+        // Damaged records that uploads have passed were repaired, or deleted.
+        let end = next.end();
+        next.damaged.take_if(|damaged| damaged.start < end);
         Ok(Some(next))
     }
 
     /// Whether `op` fits this state. A leader may have asked for it before another change was committed.
     fn is_base_of(&self, op: &TierOp) -> bool {
         match op {
-            TierOp::Start { .. } | TierOp::Hide { .. } | TierOp::Gap(_) => true,
+            TierOp::Start { .. } | TierOp::Hide { .. } => true,
+            TierOp::Gap(lost) | TierOp::Damaged(lost) => !self.has_accepted(lost),
+            TierOp::AcceptLoss(lost) => self.unaccepted_loss().as_ref() == Some(lost),
             TierOp::Append { generation, head } => {
                 let end = head.page.extent.end;
                 *generation == self.generation && end > self.start && end >= self.end()

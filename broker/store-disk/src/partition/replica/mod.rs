@@ -37,6 +37,7 @@ pub use self::linked::{CopiedLog, Linked};
 pub(crate) use self::moved_away::Removal;
 pub use self::queues::ReplicaQueues;
 pub(crate) use self::rebuilding::{DamagedLog, Files, Rebuilding};
+pub(super) use self::set_aside::set_aside_damaged;
 pub use self::set_aside::set_aside_pending;
 pub use self::takeover::Takeover;
 pub use self::withdrawal::{DivergentRecords, ResyncRefused, Withdrawing};

@@ -198,11 +198,7 @@ async fn store(
         return Err(io::Error::other(format!("not enough free disk space for {bytes} bytes")));
     }
 
-    let name = partition.name();
-    let (topic, number) = name.rsplit_once('-').unwrap_or((&name, ""));
-    // The id tells topics of the same name apart.
-    let name = format!("{topic:.TOPIC_CHARS_MAX$}-{number}-{}-{label}", partition.id.topic_id);
-
+    let name = dir_name(partition, label);
     let partition = partition.arc();
     spawn_blocking(move || {
         let path = unused_path(&partition.disk.data_dir.join(DIRECTORY), &name, from)?;
@@ -219,6 +215,49 @@ async fn store(
         Ok(path)
     })
     .await?
+}
+
+fn dir_name(partition: &Partition, label: &str) -> String {
+    let name = partition.name();
+    let (topic, number) = name.rsplit_once('-').unwrap_or((&name, ""));
+    // The id tells topics of the same name apart.
+    format!("{topic:.TOPIC_CHARS_MAX$}-{number}-{}-{label}", partition.id.topic_id)
+}
+
+/// Keeps the file of the damaged segment with this offset, by a link if possible. Returns its new path; `None` if the file is
+/// missing. Blocks.
+pub(in crate::partition) fn set_aside_damaged(
+    partition: &Partition,
+    offset: Offset,
+) -> io::Result<Option<PathBuf>> {
+    let (segment, source) = {
+        let segments = &partition.on_disk().segments;
+        let mut damaged = segments.damage().into_iter().map(|(segment, _)| segment);
+        let segment = damaged.find(|segment| (segment.base_offset..segment.end_offset).contains(&offset));
+        let segment =
+            segment.ok_or_else(|| io::Error::new(io::ErrorKind::Interrupted, "the segment was replaced"))?;
+        let source = segments.path_of(&segment);
+        (segment, source)
+    };
+    if !source.try_exists()? {
+        return Ok(None);
+    }
+
+    // A segment with several damaged parts is kept once.
+    let dir = partition.disk.data_dir.join(DIRECTORY).join(dir_name(partition, "damaged"));
+    let path = dir.join(format!("{:020}.log", segment.base_offset));
+    fs::create_dir_all(&dir)?;
+    if !path.try_exists()? && fs::hard_link(&source, &path).is_err() {
+        // The segments may be on another file system.
+        let unfinished = path.with_extension("tmp");
+        let copied = fs::copy(&source, &unfinished).and_then(|_| File::open(&unfinished)?.sync_all());
+        copied.inspect_err(|_| _ = fs::remove_file(&unfinished))?;
+        fs::rename(unfinished, &path)?;
+    }
+    for dir in path.ancestors().skip(1).take(3) {
+        sync_dir(dir)?;
+    }
+    Ok(Some(path))
 }
 
 /// A path for the records from `from` on. An earlier file is never replaced: it may be the only copy of other records.

@@ -1,4 +1,5 @@
-//! Reads for clients. Records that this broker has deleted, or cannot read, come from the tier.
+//! Reads for clients. Records that this broker has deleted, or cannot read, come from the tier. Those that the tier lacks,
+//! too, are an error until their loss is accepted.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -28,6 +29,17 @@ struct Remote {
 #[derive(Clone, Copy)]
 pub(crate) struct TieredReader<'a> {
     pub(in crate::partition) partition: &'a Partition,
+}
+
+fn unaccepted_loss(offset: Offset) -> ReadError {
+    ReadError::Damaged(format!("the records at offset {offset} were lost before their upload"))
+}
+
+/// Checks that a client may skip the offset `from`, at which the tier has no record. Outside of a loss, compaction has
+/// removed it, here or on the source of a link.
+fn check_skippable(state: &TierState, from: Offset) -> Result<(), ReadError> {
+    let is_lost = state.gap.as_ref().is_some_and(|gap| gap.contains(&from));
+    if is_lost { Err(unaccepted_loss(from)) } else { Ok(()) }
 }
 
 impl TieredReader<'_> {
@@ -83,27 +95,31 @@ impl TieredReader<'_> {
                 Isolation::ReadUncommitted => reader.read_pieces(from, to, max_bytes, first_batch).await,
             };
             let Err(local_error) = &local else { return local };
+            let is_damaged = matches!(local_error, ReadError::Damaged(_));
+            let is_missing = is_damaged || matches!(local_error, ReadError::OutOfRange { .. });
+            if let Some(end) = self.end_of_accepted_loss(from).filter(|_| is_missing && from < to) {
+                from = end.min(to);
+                continue;
+            }
             let Some(remote) = self.remote_instead(local_error, from)? else { return local };
 
-            let is_damaged = matches!(local_error, ReadError::Damaged(_));
             // A limit of one byte asks for a single batch, and after damage the tier only fills in for the damaged part.
             let download = if max_bytes > 1 && !is_damaged { Download::Ahead } else { Download::OneChunk };
+            let state = remote.log.state.clone();
             let mut read = remote.tier.read(remote.log, from, download).await?;
 
-            let has_offset =
-                |chunk: &Bytes| BatchHeader::parse(chunk).is_ok_and(|first| first.base_offset <= from);
-            if is_damaged && !read.pieces.iter().any(has_offset) {
-                // The records were damaged before their upload, so the tier lacks them, too.
-                return local;
-            }
-
             let Some(chunk) = read.pieces.pop() else {
-                // The tier has nothing from `from` on. A follower may not know the newest objects yet, so it fails. At a
-                // leader, the records before its local log start are lost, and the read continues after them.
+                // The tier has nothing from `from` on. A follower may not know the newest objects yet. At a leader, the
+                // records before its local log start are lost, unless it finds their objects in the store.
                 self.partition.state().log.leading().ok_or(ReadError::TierUnavailable)?;
-                from = remote.end;
-                continue;
+                return Err(unaccepted_loss(from));
             };
+            if !BatchHeader::parse(&chunk).is_ok_and(|first| first.base_offset <= from) {
+                if is_damaged && !state.has_accepted(&(from..from + 1)) {
+                    return local;
+                }
+                check_skippable(&state, from)?;
+            }
 
             // The tier returns a whole chunk, of which the client may want less.
             read.pieces = vec![trim_run(&chunk, from, max_bytes, first_batch, to)];
@@ -121,6 +137,12 @@ impl TieredReader<'_> {
         }
     }
 
+    /// The end of an accepted loss that includes `from`, and that uploads have not passed yet.
+    fn end_of_accepted_loss(self, from: Offset) -> Option<Offset> {
+        let state = self.partition.tier().filter(|state| from >= state.used_end())?;
+        state.accepted.as_ref().filter(|accepted| accepted.contains(&from)).map(|accepted| accepted.end)
+    }
+
     /// The tier's records, if they include the offset `from`, whose read on this broker has failed with `local_error`.
     fn remote_instead(self, local_error: &ReadError, from: Offset) -> Result<Option<Remote>, ReadError> {
         let remote = match local_error {
@@ -136,6 +158,20 @@ impl TieredReader<'_> {
 
     /// Finds the first record of `timestamp` or later below the offset `to`.
     pub(crate) async fn find_time(
+        self,
+        timestamp: i64,
+        to: Offset,
+    ) -> Result<Option<FoundOffset>, ReadError> {
+        let found = self.find_time_in_present_records(timestamp, to).await?;
+        // If the record before the result is lost, that one may have been the first.
+        let before = found.as_ref().map_or(to, |found| found.offset) - 1;
+        if let Some(state) = self.partition.tier().filter(|state| before >= state.first_offset()) {
+            check_skippable(&state, before)?;
+        }
+        Ok(found)
+    }
+
+    async fn find_time_in_present_records(
         self,
         timestamp: i64,
         to: Offset,
