@@ -136,7 +136,7 @@ async fn lost_records_are_given_up_by_a_person_or_by_the_setting() -> Result<()>
 /// The two replicas lead in turn, so that the first comparison of their logs does not show all that differs.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: run by `cargo xtask test long`"]
-async fn all_records_that_the_leader_lacks_are_set_aside_before_a_replica_is_copied_anew() -> Result<()> {
+async fn all_records_that_the_leader_lacks_are_set_aside_when_a_replica_is_copied_anew() -> Result<()> {
     let mut cluster = Cluster::new(5, "log.retention.check.interval.ms: 50\n")?;
     cluster.voters(&[1, 2, 3, 4, 5]).await?;
     // The name is too long for a directory with more in it.
@@ -165,9 +165,12 @@ async fn all_records_that_the_leader_lacks_are_set_aside_before_a_replica_is_cop
     }
     cluster.start(4)?;
     in_sync(&cluster, name, &[4, 5]).await?;
-    let saved = set_aside(&cluster, &[4, 5])?;
-    ensure!(["first", "second", "third", "last"].iter().all(|value| saved.contains(value)), "{saved:?}");
-    Ok(())
+    eventually(async || {
+        let saved = set_aside(&cluster, &[4, 5])?;
+        ensure!(["first", "second", "third", "last"].iter().all(|value| saved.contains(value)), "{saved:?}");
+        Ok(())
+    })
+    .await
 }
 
 /// The sizes of the mappings of a process that may get transparent huge pages, in KiB.

@@ -490,9 +490,7 @@ async fn a_leader_that_is_resynchronized_hands_over_first() {
     let (members, id) = replicated_with(3_600_000, 2).await;
     let old = members[2].partition(id);
     commit(&old, "a").await;
-    old.withdrawing()
-        .resynchronize(chronik_store_disk::partition::replica::DivergentRecords::Discard)
-        .unwrap();
+    old.withdrawing().resynchronize().unwrap();
     let is_back = || {
         let now = state(&members[2]);
         now.leader == BrokerId(1) && now.isr.len() == 3 && old.high_watermark() == 1

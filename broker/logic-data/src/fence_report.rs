@@ -158,7 +158,7 @@ impl fmt::Display for Missing {
 }
 
 /// The first of these offsets, as in `3 to 5, 9 to 9`.
-pub fn ranges(offsets: &[Range<Offset>]) -> String {
+fn ranges(offsets: &[Range<Offset>]) -> String {
     let ranges: Vec<String> =
         offsets.iter().map(|range| format!("{} to {}", range.start, range.end - 1)).collect();
     some_of(ranges.iter().map(String::as_str))

@@ -122,12 +122,17 @@ impl Patch {
         }
     }
 
+    /// Whether the batches have a record for each offset.
+    pub fn is_complete(&self) -> bool {
+        self.missing.is_empty()
+    }
+
     /// Whether the batches may take the place of the part. `cleaned_to` is how far the damaged log is compacted, if its topic is.
     ///
     /// More bytes could bring back a key whose tombstone is gone here. Fewer could lack a tombstone or marker whose records
     /// are still here, and so could any gap in a range that was not compacted here.
     pub fn fits(&self, cleaned_to: Option<Offset>) -> bool {
-        let is_complete = self.missing.is_empty();
+        let is_complete = self.is_complete();
         let has_same_size = self.bytes == self.damaged_bytes;
         match cleaned_to {
             None => is_complete || has_same_size,

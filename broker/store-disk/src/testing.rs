@@ -13,7 +13,8 @@ use chronik_base_protocol::ids::{
     BrokerId, DiskUuid, LeaderEpoch, Offset, PartitionEpoch, TopicId, TopicIdPartition, Uuid, WalPosition,
 };
 use chronik_base_protocol::record_batch::{
-    BatchHeader, BatchLimits, BatchSummary, FirstSequence, Origin, TimestampType, check_produced,
+    BatchHeader, BatchLimits, BatchSummary, Batches, Crc, FirstSequence, Origin, RecordIter, TimestampType,
+    check_produced,
 };
 use chronik_logic_controller::{
     Intent, NewTopic, Registration, TopicRef, create_topics, delete_topics, register_broker,
@@ -39,8 +40,8 @@ use crate::partition::disk::observer::DataObserver;
 use crate::partition::waiting::Waiter;
 use crate::partition::{Accepted, Partition, Refused, Settings};
 use crate::upkeep::cleaner::Cleaner;
-use crate::upkeep::segment_writer;
 use crate::upkeep::segment_writer::{CheckpointKind, SegmentWriter};
+use crate::upkeep::{kept, segment_writer};
 use crate::wal::{
     ChosenMode, Engine, Entry, FlushMode, LoggedRun, WalClient, WalOptions, files, header_backups,
 };
@@ -264,6 +265,51 @@ impl TestStorage {
             partition_epoch: PartitionEpoch(partition.partition_epoch.0 + 1),
         }]);
         leader_epoch
+    }
+
+    /// All replicas are in sync from now on.
+    pub fn fill_isr(&mut self, id: TopicIdPartition) {
+        let partition = self.image.partition(id).unwrap();
+        self.change(&[MetadataRecord::PartitionChange {
+            topic_id: id.topic_id,
+            partition: id.partition,
+            replicas: None,
+            reassignment: None,
+            isr: Some(partition.replicas.clone()),
+            crashes: None,
+            elr: None,
+            early_acks: None,
+            leader: None,
+            leader_epoch: partition.leader_epoch,
+            partition_epoch: PartitionEpoch(partition.partition_epoch.0 + 1),
+        }]);
+    }
+
+    /// Compares the kept files of all partitions once.
+    pub fn compare_kept(&mut self) {
+        let running = self.running();
+        let (disk, partitions) = (running.disk.clone(), running.logs.partitions.clone());
+        let mut pending = partitions.load().keys().map(|id| (*id, Default::default())).collect();
+        let round = move || kept::round(&disk, &partitions, &mut pending);
+        self.runtime.block_on(async { tokio::task::spawn_blocking(round).await }).unwrap();
+    }
+
+    /// The values of the records in all files that were set aside, in the order of the files' names.
+    pub fn set_aside_values(&self) -> Vec<String> {
+        let events = entries(&self.running.as_ref().unwrap().dir.join("data/set-aside"));
+        let mut files: Vec<PathBuf> = events.iter().flat_map(|event| entries(event)).collect();
+        files.sort();
+
+        let mut values = Vec::new();
+        for content in files.iter().map(|path| fs::read(path).unwrap()) {
+            for (_, range) in Batches::new(&content, Crc::Check).map(Result::unwrap) {
+                let records = RecordIter::new(&content[range]).unwrap().map(Result::unwrap);
+                values.extend(
+                    records.map(|record| String::from_utf8_lossy(record.value.unwrap()).into_owned()),
+                );
+            }
+        }
+        values
     }
 
     /// Removes half of a segment.
@@ -526,7 +572,7 @@ impl TestStorage {
             let path = on_disk.segments.path_of(&state);
             Some((dir.join(path.strip_prefix(&old.dir).unwrap()), state.bytes))
         });
-        for (path, synced) in newest.collect::<Vec<_>>() {
+        for (path, synced) in newest.filter(|(path, _)| path.exists()).collect::<Vec<_>>() {
             leave_debris(&path, synced, debris);
         }
         if debris.unknown_files {

@@ -246,11 +246,13 @@ async fn the_last_replica_in_sync_gives_way_if_its_uncommitted_records_are_damag
     let mut client = assign(&cluster, &[1, 2]).await?;
     append(&mut client, 1).await?;
     ensure!(check(&mut client).await? == 2);
-    let saved =
-        std::fs::read_dir(cluster.dir(1).join("data/set-aside"))?.next().context("nothing is saved")??;
-    ensure!(
-        String::from_utf8_lossy(&std::fs::read(saved.path().join(format!("{:020}.log", 1)))?)
-            .contains("intact")
-    );
-    Ok(())
+    eventually(async || {
+        let saved = std::fs::read_dir(cluster.dir(1).join("data/set-aside"))?
+            .next()
+            .context("nothing is saved")??;
+        let content = std::fs::read(saved.path().join(format!("{:020}.log", 2)))?;
+        ensure!(String::from_utf8_lossy(&content).contains("intact"));
+        Ok(())
+    })
+    .await
 }

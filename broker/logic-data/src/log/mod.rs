@@ -8,12 +8,13 @@
 //! 1. Basic types: `codec`, `writers`, `removals`, `early`, `stretch`.
 //! 2. Where records are: [`tail`], `sealed`, [`read`], `tiered`.
 //! 3. What is known about them: [`leader_epochs`], `transactions`, [`producer_state`], `producer_snapshot`,
-//!    `producer_budget`, `undo`, `truncation`, `loss`, `rebuild`.
+//!    `producer_budget`, `undo`, `truncation`, `kept`, `loss`, `rebuild`.
 //! 4. [`partition_log`]: the [`PartitionLog`], which is made of these parts.
 //! 5. The work around a log: `segment_write`, [`retention`], and [`replica`] with the requests that wait.
 
 mod codec;
 mod early;
+mod kept;
 pub mod leader_epochs;
 mod loss;
 pub mod partition_log;
@@ -40,6 +41,7 @@ mod writers;
 pub use chronik_base_protocol::record_batch::EndMarker;
 pub use codec::SnapshotError;
 pub use early::EarlyLimit;
+pub use kept::{Outline, Verdict};
 pub use leader_epochs::{EpochStart, LeaderEpochs};
 pub use loss::{Hole, Loss, SegmentsEnd};
 pub use partition_log::{

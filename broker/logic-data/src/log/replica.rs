@@ -394,7 +394,6 @@ impl<W> Replica<W> {
     pub fn discard(&mut self, epoch: LeaderEpoch) -> Result<Vec<W>, LogError> {
         let waiting = self.follow(epoch)?;
         self.log.set_commit_limit(0);
-        self.log.set_incomplete();
         self.log.replace_by_nothing();
         Ok(waiting)
     }

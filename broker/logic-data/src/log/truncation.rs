@@ -36,4 +36,6 @@ pub(super) struct Replacement {
     pub epochs: LeaderEpochs,
     pub removals: Removals,
     pub producers: ProducerStateMap,
+    /// Whether the files of the old log are [kept](super::kept).
+    pub keeps_files: bool,
 }

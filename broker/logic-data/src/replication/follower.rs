@@ -15,7 +15,8 @@
 //! behind what the leader has acknowledged (KIP-101).
 //!
 //! A log that is [incomplete](PartitionLog::is_incomplete) is replaced as soon as a leader has answered, since gaps
-//! cannot be found by epochs. Such a replica fetches only once it can no longer be elected.
+//! cannot be found by epochs. Such a replica fetches only once it can no longer be elected. Its old files are kept until
+//! they have been compared with the new log, since the leader may be damaged, too.
 
 use chronik_base_protocol::ids::{BrokerId, LeaderEpoch, Offset};
 use thiserror::Error;
@@ -197,14 +198,6 @@ impl Follower {
     fn truncate(&mut self, end: Offset) -> Step {
         self.truncating_to = Some(end);
         Step::Truncate(end)
-    }
-
-    /// How far the logs are known to be the same, if this response has led to a truncation at `end`. A response about
-    /// an epoch that this log lacks gives only an upper bound, and the next one may be lower.
-    pub fn common_end(found: &FetchResult, end: Offset, log: &PartitionLog) -> Offset {
-        let FetchResult::Diverges { epoch, .. } = found else { return end };
-        let own = log.leader_epochs().end_offset_for(*epoch, log.log_end());
-        if own.is_some_and(|(own, _)| own == *epoch) { end } else { log.log_start() }
     }
 
     /// Checks that the records from `end` on, which the leader lacks, were never committed.

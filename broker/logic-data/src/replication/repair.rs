@@ -6,6 +6,7 @@ use chronik_base_protocol::ids::{LeaderEpoch, Offset, TopicIdPartition};
 use serde::{Deserialize, Serialize};
 
 use crate::blob::Blob;
+use crate::log::Outline;
 
 /// Asks a leader or a follower for the first batches in a range of offsets.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -14,10 +15,11 @@ pub struct RepairRequest {
     pub offsets: Range<Offset>,
     /// The requester replaces its whole log. The source must have no damage, and the range no undecided transactions.
     pub is_whole_copy: bool,
-    /// The requester is fenced, and verifies the leader epoch of each batch. So the source also sends records that it does not
-    /// know to be committed, and answers although it is damaged itself. From [`crate::feature_level::LOSSES_LEVEL`] on.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub is_fenced: bool,
+    /// The requester verifies the leader epoch of each batch. So the source searches its whole disk: it also sends records that
+    /// it does not know to be committed or that are no longer in its log, and answers although it is damaged itself. From
+    /// [`crate::feature_level::LOSSES_LEVEL`] on.
+    #[serde(default, rename = "is_fenced", skip_serializing_if = "std::ops::Not::not")]
+    pub is_search: bool,
 }
 
 /// The answer to a [`RepairRequest`].
@@ -28,7 +30,7 @@ pub struct RepairAnswer {
     pub batches: Blob,
     /// How far the log was compacted before and after they were read.
     pub cleaned_to: (Offset, Offset),
-    /// Only for a requester that [is fenced](RepairRequest::is_fenced).
+    /// Only for a [search](RepairRequest::is_search).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub log: Option<SourceLog>,
 }
@@ -43,4 +45,7 @@ pub struct SourceLog {
     pub is_damaged: bool,
     /// The records that it is known to lack.
     pub holes: Vec<Range<Offset>>,
+    /// Only for a request without offsets, and if the log can be a witness for kept files.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub outline: Option<Outline>,
 }

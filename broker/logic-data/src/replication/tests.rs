@@ -478,13 +478,3 @@ fn deleted_records_are_not_waited_for() {
     assert_eq!((next.from, next.last_epoch, behind.log().log_start()), (6, None, 6));
     assert_eq!(leader.fetched(BrokerId(3), &next, node.log(), 0), Some(Ok(6)));
 }
-
-#[test]
-fn logs_are_known_to_agree_only_in_an_epoch_that_both_have() {
-    let node = Node::with(&[(1, 2), (2, 3), (4, 1)]);
-    let common_end = |epoch, end| {
-        Follower::common_end(&FetchResult::Diverges { epoch: LeaderEpoch(epoch), end }, end, node.log())
-    };
-    assert_eq!(common_end(2, 4), 4);
-    assert_eq!(common_end(3, 4), 0, "the leader may lack epoch 2, too");
-}

@@ -24,7 +24,7 @@ pub struct RecopyArgs {
     /// Partition of the replica
     #[arg(long, short)]
     partition: i32,
-    /// Broker whose replica is discarded and resynchronized
+    /// Broker whose replica is resynchronized
     #[arg(long, value_name = "ID")]
     broker: i32,
     /// For a fenced replica that no other can replace: the broker that leads instead, although it may lack records
@@ -46,12 +46,10 @@ pub async fn run(mut client: Client, args: &RecopyArgs, out: &mut impl Write) ->
     let mut state: Result<RecopyResponse> =
         Ok(server.post_once(&format!("{path}{query}"), Vec::new()).await?);
     if let Some(leader) = from {
-        writeln!(
-            out,
-            "Broker {leader} leads {topic}-{partition}. Records that it lacks are saved in set-aside/."
-        )?;
+        writeln!(out, "Broker {leader} leads {topic}-{partition}.")?;
     }
     writeln!(out, "Broker {broker} is resynchronizing {topic}-{partition} from the leader.")?;
+    writeln!(out, "It saves the records that the leader lacks in set-aside/, and names them in its log.")?;
 
     let mut meter = Meter::new();
     loop {

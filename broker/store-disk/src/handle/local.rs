@@ -13,7 +13,7 @@ use chronik_logic_data::metadata::TopicConfig;
 use super::produce::produce;
 use super::{Acks, Footprint, Offsets, PartitionHandle, Producing};
 use crate::metrics::ReplicaTraffic;
-use crate::partition::replica::{DivergentRecords, ResyncRefused};
+use crate::partition::replica::ResyncRefused;
 use crate::partition::waiting::Confirmation;
 use crate::partition::{DeleteRefused, FoundOffset, Listeners, Partition, ReadBytes, ReadError, Refused};
 
@@ -72,7 +72,7 @@ impl PartitionHandle for Partition {
     }
 
     fn resynchronize(&self) -> Result<(), ResyncRefused> {
-        self.withdrawing().resynchronize(DivergentRecords::Discard)
+        self.withdrawing().resynchronize()
     }
 
     fn config(&self) -> Arc<TopicConfig> {

@@ -13,7 +13,6 @@ use chronik_logic_data::replication::{RepairAnswer, RepairRequest, SourceLog};
 use crate::handle::PartitionHandle;
 use crate::partition::repair::source::SourceError;
 use crate::partition::{Partition, ReadBytes};
-use crate::upkeep::rebuild::read_past_damage;
 
 /// The maximum size of an answer, unless its only batch is larger.
 const ANSWER_BYTES: usize = 1 << 20;
@@ -26,8 +25,8 @@ pub async fn read_for_repair(
     partition: Arc<Partition>,
     request: RepairRequest,
 ) -> Result<RepairAnswer, SourceError> {
-    if request.is_fenced {
-        return read_for_fenced(partition, request.offsets).await;
+    if request.is_search {
+        return search(partition, request.offsets).await;
     }
 
     let Range { start, end } = request.offsets;
@@ -47,23 +46,20 @@ pub async fn read_for_repair(
     Ok(RepairAnswer { batches: Blob(batches.into()), cleaned_to: (cleaned_before, cleaned_after), log: None })
 }
 
-/// Answers a fenced replica with whatever this one can read. An error means that it is worth asking again.
-async fn read_for_fenced(
-    partition: Arc<Partition>,
-    offsets: Range<Offset>,
-) -> Result<RepairAnswer, SourceError> {
+/// Answers with the intact batches that this disk has, in the log or not. An error means that it is worth asking again.
+async fn search(partition: Arc<Partition>, offsets: Range<Offset>) -> Result<RepairAnswer, SourceError> {
     let truncated_at = partition.repairing().truncated_at();
     let end = partition.repairing().durable_end();
     let epoch = partition.status().epoch_at(offsets.start);
 
-    let wanted = offsets.start..offsets.end.min(end);
-    let batches = if wanted.is_empty() { Vec::new() } else { read_intact(&partition, wanted).await? };
-
-    // Only a request without offsets asks who may have the records.
-    let holes = if offsets.is_empty() {
-        current_holes(&partition, offsets.start).await
+    // Only a request without offsets asks about the log itself.
+    let this = partition.clone();
+    let (batches, holes, outline) = if offsets.is_empty() {
+        let holes = partition.disk.readers.run(move || Ok(current_holes(&this, offsets.start))).await?;
+        (Vec::new(), holes, partition.keeping().outline())
     } else {
-        partition.repairing().holes()
+        let searching = move || this.reader().search_disk(offsets, ANSWER_BYTES);
+        (partition.disk.readers.run(searching).await?, partition.repairing().holes(), None)
     };
     let this = partition.clone();
     let source = partition.disk.readers.run(move || Ok(this.repairing().source_state())).await?;
@@ -76,42 +72,31 @@ async fn read_for_fenced(
     Ok(RepairAnswer {
         batches: Blob(batches.into()),
         cleaned_to: (source.cleaned_to, source.cleaned_to),
-        log: Some(SourceLog { end, epoch, is_damaged, holes }),
+        log: Some(SourceLog { end, epoch, is_damaged, holes, outline }),
     })
 }
 
-/// The first of the `wanted` batches that are intact here.
-async fn read_intact(partition: &Arc<Partition>, wanted: Range<Offset>) -> Result<Vec<u8>, SourceError> {
-    match partition.reader().read_even_if_fenced(wanted.start, wanted.end, ANSWER_BYTES).await {
-        Ok(read) => Ok(read.pieces.concat()),
-        Err(e) => {
-            tracing::debug!(partition = partition.name(), "searching past damage for a fenced replica: {e}");
-            let this = partition.clone();
-            Ok(partition.disk.readers.run(move || read_past_damage(&this, wanted, ANSWER_BYTES)).await?)
-        }
-    }
-}
-
 /// The recorded holes, except those that can be read from `from` on. A file may have been unreadable for one start, and only the
-/// last replica that may lead searches its disk again.
-async fn current_holes(partition: &Arc<Partition>, from: Offset) -> Vec<Range<Offset>> {
+/// last replica that may lead searches its disk again. Blocks.
+fn current_holes(partition: &Partition, from: Offset) -> Vec<Range<Offset>> {
     let mut holes = Vec::new();
     for hole in partition.repairing().holes() {
         let first = hole.start.max(from);
-        if first >= hole.end || !has_batch_at(partition, first..hole.end).await {
+        if first >= hole.end || !has_batch_at(partition, first) {
             holes.push(hole);
         }
     }
     holes
 }
 
-/// Whether an intact batch has the first of these offsets.
-async fn has_batch_at(partition: &Arc<Partition>, offsets: Range<Offset>) -> bool {
-    let Ok(read) = partition.reader().read_even_if_fenced(offsets.start, offsets.end, 1).await else {
-        return false;
-    };
-    let first = read.pieces.first().and_then(|piece| Batches::new(piece, Crc::Check).next()?.ok());
-    first.is_some_and(|(header, _)| header.base_offset <= offsets.start)
+/// Whether the log has an intact batch with this offset. Blocks.
+fn has_batch_at(partition: &Partition, offset: Offset) -> bool {
+    let mut is_found = false;
+    let searched = partition.reader().search_log(offset..offset + 1, &mut |_, _| {
+        is_found = true;
+        Ok(false)
+    });
+    searched.is_ok() && is_found
 }
 
 /// Checks that this replica can answer the request, and returns how far its log is compacted.

@@ -38,7 +38,9 @@ pub fn accept_losses(
         let Some(reason) = state.fenced.clone() else { continue };
         if is_selected(id) {
             // A file that is too short would fence the partition again.
-            Segments::of(data_dir, id, state.segments.clone()).restore_lengths()?;
+            let mut segments = Segments::of(data_dir, id, state.segments.clone());
+            segments.restore_lengths()?;
+            state.segments = segments.states();
             state.accept_loss();
         }
         let is_loss_accepted = is_selected(id) || state.loss.as_ref().is_some_and(|loss| loss.is_accepted);

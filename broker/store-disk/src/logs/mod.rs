@@ -8,6 +8,7 @@ mod fenced;
 mod recovery;
 
 use std::io::{self, Write};
+use std::path::PathBuf;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 
@@ -20,6 +21,7 @@ use chronik_base_protocol::ids::{
 use chronik_base_threads::lock;
 use chronik_logic_data::clock::Now;
 use chronik_logic_data::expired::Expired;
+use chronik_logic_data::feature_level::INTEGRITY_LEVEL;
 use chronik_logic_data::fence_report::FenceReport;
 use chronik_logic_data::flow::pacing::PIECE_BYTES_MAX;
 use chronik_logic_data::internal_topics::INTERNAL_TOPICS;
@@ -38,11 +40,11 @@ use crate::partition::disk::{Disk, trash};
 use crate::partition::repair::source::Replicas;
 use crate::partition::replica::ReplicaQueues;
 use crate::partition::{OnDisk, Partition, PartitionMap, Settings};
-use crate::segments::{Chunk, Limits, Loose, ROOTS, Segments};
-use crate::upkeep::bypass;
+use crate::segments::{Chunk, Limits, Loose, ROOTS, Segments, kept_dirs_of};
 use crate::upkeep::cleaner::Cleaner;
 use crate::upkeep::scrub::Scrub;
 use crate::upkeep::segment_writer::SegmentWriter;
+use crate::upkeep::{bypass, kept, repair};
 use crate::wal::files::sync_dir;
 use crate::wal::{Entry, LoggedRun, WalClient};
 
@@ -116,14 +118,23 @@ impl LogManager {
 
         let mut partitions = ByPartition::default();
         for topic in image.topics() {
+            let mut kept_dirs = kept_dirs_of(&manager.disk.data_dir, topic.id);
             for id in partition_ids(topic) {
-                let found = replayed.remove(&id);
-                let partition = match found {
-                    Some(found) => manager.reopen(id, topic, found)?,
+                let kept = kept_dirs.remove(&id).unwrap_or_default();
+                let partition = match replayed.remove(&id) {
+                    Some(found) => manager.reopen(id, topic, found, kept)?,
                     None if !manager.has_replica(topic, id) => continue,
                     // Nothing was recovered. If an unidentified part of the WAL was lost, it may have had the records.
-                    None => manager.create(id, topic, why_fence_missing.clone().map(Closed::Fenced)),
+                    None => {
+                        let mut segments = Segments::of(&manager.disk.data_dir, id, Vec::new());
+                        segments.set_kept_dirs(kept);
+                        let why_fenced = why_fence_missing.clone();
+                        let why_fenced =
+                            why_fenced.or_else(|| manager.tidy(id, topic, &mut segments, 0).err());
+                        manager.create(id, topic, segments, why_fenced.map(Closed::Fenced))
+                    }
                 };
+                partition.keeping().queue_for_comparison();
                 partition.set_tier(image.tier().states.get(&id).cloned());
                 // It gets its leader once this broker has registered, in a new epoch.
                 partitions.insert(id, partition);
@@ -180,8 +191,13 @@ impl LogManager {
     }
 
     /// A new, empty partition.
-    fn create(&self, id: TopicIdPartition, topic: &TopicImage, closed: Option<Closed>) -> Arc<Partition> {
-        let segments = Segments::of(&self.disk.data_dir, id, Vec::new());
+    fn create(
+        &self,
+        id: TopicIdPartition,
+        topic: &TopicImage,
+        segments: Segments,
+        closed: Option<Closed>,
+    ) -> Arc<Partition> {
         let on_disk = OnDisk::new(segments, ProducerStateMap::new(0, PRODUCERS_MAX), 0);
         let mut log = PartitionLog::empty(PRODUCERS_MAX);
         if closed.is_some() && self.has_others(topic, id) {
@@ -197,33 +213,36 @@ impl LogManager {
     }
 
     /// Opens a partition from what replay has `found`. It is fenced, that is, not served, if replay says so, or if the check
-    /// of its segment files fails.
+    /// of its segment files fails. `kept` are the directories with its kept files.
     ///
     /// # Errors
-    /// When the records of a fenced partition cannot be saved in segments, or the recovered offsets contradict each other.
+    /// When the records of a fenced partition can be saved neither in its directory nor in the fallback directory, or the
+    /// recovered offsets contradict each other.
     fn reopen(
         &self,
         id: TopicIdPartition,
         topic: &TopicImage,
         found: Replayed,
+        kept: Vec<PathBuf>,
     ) -> Result<Arc<Partition>, OpenError> {
         let has_others = self.has_others(topic, id);
         // Replay counts all records as committed. With other replicas, the high watermark is lowered to what certainly is.
         let mut found = if has_others { found.with_other_replicas() } else { found };
         let mut segments = Segments::of(&self.disk.data_dir, id, found.segments.clone());
         segments.adopted_from(found.checkpointed_end);
+        segments.set_kept_dirs(kept);
 
         // Damage in the write-ahead log or in a segment fences only this partition.
         if found.fenced.is_none()
-            && let Err(e) = segments.check()
+            && let Err(why) = self.tidy(id, topic, &mut segments, found.log.log_end)
         {
-            found.fence(format!("a segment is damaged: {e}"));
+            found.fence(why);
         }
 
         // The segment writer continues from the producer state at the end of the segments.
         let mut segment_producers = found.segment_producers.clone();
         if let Some(why) = &found.fenced {
-            let saved = self.save_replayed(&found, &mut segments, topic);
+            let saved = self.save_anywhere(id, &found, &mut segments, topic);
             saved.map_err(|source| OpenError::Io { path: segments.dir().to_path_buf(), source })?;
             // The segments now reach the end of the log, so the producer state at that end applies.
             segment_producers = found.log.producers.clone();
@@ -249,20 +268,65 @@ impl LogManager {
         Ok(Partition::new(id, topic.name.clone(), self.disk.clone(), settings, log, closed, on_disk))
     }
 
+    /// Makes the files of a partition agree with its log, which ends at `log_end`. Intact batches that the log lacks are kept.
+    ///
+    /// # Errors
+    /// The reason why the partition has to be fenced.
+    fn tidy(
+        &self,
+        id: TopicIdPartition,
+        topic: &TopicImage,
+        segments: &mut Segments,
+        log_end: Offset,
+    ) -> Result<(), String> {
+        let damaged = |e| format!("a segment is damaged: {e}");
+        let not_kept = |e| format!("the files that do not belong to its log cannot be kept: {e}");
+
+        segments.check_lengths().map_err(damaged)?;
+        segments.resume_keeping().map_err(not_kept)?;
+        // What is left of a replica that has moved away was being removed.
+        if self.has_replica(topic, id) {
+            segments.keep_beyond(log_end).map_err(not_kept)?;
+        }
+        segments.remove_unlisted_bytes().map_err(damaged)
+    }
+
+    /// Like [`Self::save_replayed`], but turns to the fallback directory if the partition's own one fails.
+    fn save_anywhere(
+        &self,
+        id: TopicIdPartition,
+        found: &Replayed,
+        segments: &mut Segments,
+        topic: &TopicImage,
+    ) -> io::Result<()> {
+        let save = |segments: &mut Segments| self.save_replayed(found, segments, topic);
+        let Err(e) = segments.in_new_files(save) else { return Ok(()) };
+        if self.disk.live.load().feature_level < INTEGRITY_LEVEL {
+            return Err(e);
+        }
+
+        let Some(dir) = segments.use_fallback() else { return Err(e) };
+        tracing::error!(
+            topic = &*topic.name,
+            partition = id.partition,
+            "the records from the write-ahead log are saved in {}, because the partition cannot write to its directory: {e}",
+            dir.display()
+        );
+        segments.in_new_files(save)
+    }
+
     /// Saves what the write-ahead log has of a fenced partition, so that the log's files can be reused.
     fn save_replayed(&self, found: &Replayed, segments: &mut Segments, topic: &TopicImage) -> io::Result<()> {
         let read = |run: &Run| self.disk.wal.read(run.span.position, run.span.len as usize);
         if let Some(first) = found.second_copies.first() {
-            let (_, mut copies) = segments.create_loose(Loose::Replayed, first.base_offset)?;
+            let (path, mut copies) = segments.create_loose(Loose::Replayed, first.base_offset)?;
             for run in &found.second_copies {
                 copies.write_all(&read(run)?.unwrap_or_default())?;
             }
             copies.sync_all()?;
-            sync_dir(segments.dir())?;
+            path.parent().map_or(Ok(()), sync_dir)?;
         }
 
-        // The newest file may be damaged, or have acknowledged records after its listed length.
-        segments.seal();
         let mut unflushed_bytes = 0;
         for run in &found.salvaged {
             let Some(bytes) = read(run)? else { continue };
@@ -282,7 +346,7 @@ impl LogManager {
                 unflushed_bytes = 0;
             }
         }
-        segments.sync()
+        Ok(())
     }
 
     /// Makes this broker the leader of a partition, a follower, or neither, according to the image.
@@ -349,7 +413,8 @@ impl LogManager {
         let others = changes.partitions_created.iter().chain(&changes.partitions_changed).copied();
         for id in of_new_topics.chain(others).filter(|id| !before.contains_key(id)) {
             if let Some(topic) = image.topic_by_id(id.topic_id).filter(|topic| self.has_replica(topic, id)) {
-                let partition = self.create(id, topic, None);
+                let segments = Segments::of(&self.disk.data_dir, id, Vec::new());
+                let partition = self.create(id, topic, segments, None);
                 partition.set_tier(image.tier().states.get(&id).cloned());
                 self.log_event(&partition, EntryKind::PartitionCreated);
                 created.push(partition.clone());
@@ -415,9 +480,13 @@ impl LogManager {
         let _ = self.disk.repairs.replicas.set(replicas);
     }
 
-    /// Repairs damaged segments, until the future is dropped.
+    /// Repairs damaged segments and compares kept files, until the future is dropped.
     pub fn repair(&self) -> impl Future<Output = ()> + use<> {
-        crate::upkeep::repair::run(self.disk.clone(), self.partitions.clone())
+        let repairs = repair::run(self.disk.clone(), self.partitions.clone());
+        let comparisons = kept::run(self.disk.clone(), self.partitions.clone());
+        async {
+            tokio::join!(repairs, comparisons);
+        }
     }
 
     /// The partition, if this broker has a replica of it, or the empty log of a replica that has moved away.

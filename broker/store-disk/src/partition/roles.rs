@@ -10,7 +10,7 @@ use super::producers::ProducerStates;
 use super::read::Reader;
 use super::read::search::TimeSearch;
 use super::replica::{
-    Comparison, Following, Leading, Linked, Rebuilding, Removal, Replication, Takeover, Withdrawing,
+    Comparison, Following, Keeping, Leading, Linked, Rebuilding, Removal, Replication, Takeover, Withdrawing,
 };
 use super::status::Status;
 use super::tier::{Retention, TieredReader, Uploader};
@@ -135,6 +135,11 @@ impl Partition {
     /// What the rebuild of a fenced log needs from a partition.
     pub(crate) fn rebuilding(&self) -> Rebuilding<'_> {
         Rebuilding { partition: self }
+    }
+
+    /// Keeps the files of a partition's replaced logs.
+    pub(crate) fn keeping(&self) -> Keeping<'_> {
+        Keeping { partition: self }
     }
 
     /// Lets the replica that was elected in `epoch` continue at the end of the tier.

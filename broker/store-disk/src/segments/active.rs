@@ -5,6 +5,7 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use chronik_base_protocol::ids::Offset;
 use chronik_base_protocol::record_batch::NO_TIMESTAMP;
 use chronik_logic_data::log::{FirstBatch, trim_run};
 use chronik_logic_data::simulated_bug;
@@ -65,14 +66,7 @@ impl Segments {
             _ => {
                 self.sync()?;
                 self.cut_padding();
-                let in_fallback = self.uses_fallback;
-                SegmentState {
-                    first_timestamp,
-                    begun_ms: now_ms,
-                    is_dense: true,
-                    in_fallback,
-                    ..SegmentState::empty(first)
-                }
+                SegmentState { first_timestamp, begun_ms: now_ms, ..self.new_segment(first)? }
             }
         };
 
@@ -94,6 +88,16 @@ impl Segments {
         state.written_ms = now_ms;
         self.unsynced = Some(Unsynced { state, ..unsynced });
         Ok(())
+    }
+
+    /// The state of an empty file that begins at `first`.
+    fn new_segment(&self, first: Offset) -> io::Result<SegmentState> {
+        let mut state =
+            SegmentState { is_dense: true, in_fallback: self.uses_fallback, ..SegmentState::empty(first) };
+        while self.protects_unlisted && self.path_of(&state).try_exists()? {
+            state.revision += 1;
+        }
+        Ok(state)
     }
 
     /// Continues the index of the file described by `state`.

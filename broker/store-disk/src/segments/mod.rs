@@ -15,9 +15,12 @@ mod chunk;
 mod find;
 mod health;
 pub mod index;
+mod kept;
 mod listed;
 mod read;
 mod recent;
+mod scan;
+mod search;
 mod select;
 mod verify;
 mod walk;
@@ -37,10 +40,12 @@ use chronik_logic_data::simulated_bug;
 use chronik_logic_data::store::checkpoint::SegmentState;
 pub use find::ReadPosition;
 pub use health::{Change, KnownDamage};
+pub use kept::{kept_dirs_of, remove_kept};
 pub use listed::Loose;
 pub use read::{ReadAhead, read, records_of};
+pub use search::{Origin, Part, Visit, length_of, search_from};
 pub use select::{Rest, Selected, Selection, select};
-pub use verify::{Damaged, Extent, UncachedFile, is_padding, verify_file, verify_part};
+pub use verify::{Damaged, Extent, UncachedFile, is_padding, verify_file};
 pub use walk::{Cursor, Damage, is_damage, walk, walk_from, walk_part};
 
 use self::active::Unsynced;
@@ -114,6 +119,12 @@ pub struct Segments {
     released: Vec<PathBuf>,
     /// Files of which a truncation has left nothing, to be removed after the next checkpoint, too.
     cut: Vec<PathBuf>,
+    /// Whether the log is being replaced, and its files are [kept] instead of being removed.
+    keeps_cut: bool,
+    /// The directories with kept files.
+    kept: Vec<PathBuf>,
+    /// Whether unlisted files may have acknowledged records, so that new segments must not take their names.
+    protects_unlisted: bool,
     /// The files that have grown since the last checkpoint, as they were appended to.
     unrecorded: Vec<SegmentState>,
     /// Whether a thread is writing new revisions of the files.
@@ -154,6 +165,9 @@ impl Segments {
             sealed: is_newest_suspect,
             released: Vec::new(),
             cut: Vec::new(),
+            keeps_cut: false,
+            kept: Vec::new(),
+            protects_unlisted: false,
             unrecorded: Vec::new(),
             is_claimed: false,
         }
@@ -189,6 +203,15 @@ impl Segments {
     pub fn seal(&mut self) {
         self.sealed = true;
         self.cut_padding();
+    }
+
+    /// Runs `write`, whose appends change no file that exists already, listed or not.
+    pub fn in_new_files(&mut self, write: impl FnOnce(&mut Segments) -> io::Result<()>) -> io::Result<()> {
+        self.seal();
+        self.protects_unlisted = true;
+        let result = write(self).and_then(|()| self.sync()).inspect_err(|_| self.abandon());
+        self.protects_unlisted = false;
+        result
     }
 
     /// The synced segments, oldest first.
@@ -320,8 +343,12 @@ impl Segments {
         self.sealed = true;
     }
 
-    /// Removes the files of which [`Segments::cut`] has left nothing, and the end of the one that it has shortened.
+    /// Removes the files of which [`Segments::cut`] has left nothing, and the end of the one that it has shortened. After
+    /// [`Segments::begin_keeping`], it keeps them instead.
     pub fn remove_cut(&mut self, remove_file: RemoveFile<'_>) -> io::Result<()> {
+        if self.keeps_cut {
+            self.rename_dirs()?;
+        }
         while let Some(path) = self.cut.last() {
             remove_file(path).map_err(|e| named(path, e))?;
             self.cut.pop();
@@ -420,16 +447,25 @@ impl Segments {
     pub fn remove(&mut self, remove_file: RemoveFile<'_>) -> io::Result<()> {
         self.abandon();
         self.segments.clear();
-        // Also files that wait for their removal. After an error, a file is removed with its directory.
-        for file in self.dirs().iter().flat_map(std::fs::read_dir).flatten().flatten() {
-            let _ = remove_file(&file.path());
-        }
         self.bytes = 0;
-        let [usual, fallback] = self.dirs().map(|dir| match std::fs::remove_dir_all(dir) {
-            Err(e) if e.kind() != io::ErrorKind::NotFound => Err(e),
-            _ => Ok(()),
-        });
-        usual.and(fallback)
+        let dirs = self.dirs().into_iter().chain(self.kept.drain(..));
+        let mut result = Ok(());
+        for dir in dirs {
+            result = result.and(remove_dir(&dir, remove_file));
+        }
+        result
+    }
+}
+
+/// Removes a directory with all its files, if it exists.
+fn remove_dir(dir: &Path, remove_file: RemoveFile<'_>) -> io::Result<()> {
+    // After an error, a file is removed with its directory.
+    for file in std::fs::read_dir(dir).into_iter().flatten().flatten() {
+        let _ = remove_file(&file.path());
+    }
+    match std::fs::remove_dir_all(dir) {
+        Err(e) if e.kind() != io::ErrorKind::NotFound => Err(e),
+        _ => Ok(()),
     }
 }
 

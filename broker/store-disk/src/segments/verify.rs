@@ -15,6 +15,7 @@ use chronik_logic_data::wal::format::BLOCK;
 
 use super::index::{self, Entry, Indexed};
 use super::named;
+use super::scan::{SCAN_BYTES_MAX, first_intact};
 use super::walk::{Cursor, Damage, ReadAt, is_damage, may_be_long, walk_from};
 use crate::wal::files::{is_uncached, open_uncached, read_aligned};
 
@@ -35,6 +36,13 @@ pub struct Damaged {
     pub why: String,
     /// The bytes could not be read, and may be intact.
     pub is_unreadable: bool,
+}
+
+impl Damaged {
+    fn up_to(damage: Damage, to: u64, to_offset: Offset) -> Damaged {
+        let Damage { at, next, why, is_unreadable, .. } = damage;
+        Damaged { at, to, from_offset: next, to_offset, why, is_unreadable }
+    }
 }
 
 impl fmt::Display for Damaged {
@@ -121,7 +129,8 @@ impl UncachedFile {
 }
 
 /// Verifies a file from `cursor` on: all checksums, the order of offsets, and the length. After damage, it continues at the next
-/// intact batch, which it finds by the length of the damaged one or by the index. `each` is called with every intact batch.
+/// intact batch, which it finds by the length of the damaged one, by the index, or by a scan.
+/// `each` is called with every intact batch.
 ///
 /// # Errors
 /// When reading fails for another reason than damage, or `each` fails.
@@ -131,7 +140,6 @@ fn verify<E: From<io::Error>>(
     mut cursor: Cursor,
     each: &mut dyn FnMut(&BatchHeader, &Bytes) -> Result<(), E>,
 ) -> Result<Verified, E> {
-    let Cursor { end, end_offset, .. } = cursor;
     let mut found = Verified::default();
 
     loop {
@@ -142,18 +150,26 @@ fn verify<E: From<io::Error>>(
         let Some(damage) = damage else { return Ok(found) };
 
         // With too many damaged parts, the rest of the file counts as one.
-        let resumed =
-            if found.damaged.len() + 1 < DAMAGED_MAX { resume(read, known, &damage, &cursor)? } else { None };
-        let (to, to_offset) = resumed.unwrap_or((end, end_offset));
-        let Damage { at, next, why, is_unreadable, .. } = damage;
-        found.damaged.push(Damaged { at, to, from_offset: next, to_offset, why, is_unreadable });
-
-        if resumed.is_none() {
-            return Ok(found);
-        }
-        cursor.at = to;
-        cursor.next = to_offset;
+        let part = if found.damaged.len() + 1 < DAMAGED_MAX {
+            damaged_part(read, known, damage, &cursor)?
+        } else {
+            Damaged::up_to(damage, cursor.end, cursor.end_offset)
+        };
+        cursor.at = part.to;
+        cursor.next = part.to_offset;
+        found.damaged.push(part);
     }
+}
+
+/// The part from `damage` up to the next intact batch, or to the end.
+pub(super) fn damaged_part(
+    read: ReadAt<'_>,
+    known: &[Entry],
+    damage: Damage,
+    cursor: &Cursor,
+) -> io::Result<Damaged> {
+    let (to, to_offset) = resume(read, known, &damage, cursor)?.unwrap_or((cursor.end, cursor.end_offset));
+    Ok(Damaged::up_to(damage, to, to_offset))
 }
 
 /// Finds the first intact batch after damage. Returns its position and offset.
@@ -175,15 +191,31 @@ fn resume(
     }
 
     // Otherwise, the index may know where a later batch begins.
+    let mut indexed = None;
     for entry in known.iter().filter(|entry| entry.at > damage.at).take(PROBES_MAX) {
-        let header = header_at(read, entry.at, damage.next, cursor)?;
-        if let Some(header) = header.filter(|header| header.base_offset == entry.offset)
-            && is_intact(read, entry.at, &header)?
-        {
-            return Ok(Some((entry.at, entry.offset)));
+        if is_start(read, entry, damage.next, cursor)? {
+            indexed = Some((entry.at, entry.offset));
+            break;
         }
     }
-    Ok(None)
+
+    // The batches before that one may be intact, too, unless the damaged one reaches that far.
+    let (end, end_offset) = indexed.unwrap_or((cursor.end, cursor.end_offset));
+    let gap_bytes = end.saturating_sub(damage.at);
+    if damage.next_at == Some(end) || gap_bytes > SCAN_BYTES_MAX {
+        return Ok(indexed);
+    }
+    let gap = Cursor { at: damage.at, next: damage.next, end, end_offset, ..*cursor };
+    let bytes = readable(read(gap.at, gap_bytes as usize))?;
+    Ok(bytes.and_then(|bytes| first_intact(&bytes, &gap)).or(indexed))
+}
+
+/// Whether an intact batch begins where the index says, at or after the offset `next`.
+pub(super) fn is_start(read: ReadAt<'_>, entry: &Entry, next: Offset, cursor: &Cursor) -> io::Result<bool> {
+    match header_at(read, entry.at, next, cursor)? {
+        Some(header) if header.base_offset == entry.offset => is_intact(read, entry.at, &header),
+        _ => Ok(false),
+    }
 }
 
 /// The header at a position, if it is plausible for a batch at or after the offset `next`.
@@ -231,33 +263,24 @@ pub fn verify_file<E: From<io::Error>>(
     extent: &Extent,
     each: &mut dyn FnMut(&BatchHeader, &Bytes) -> Result<(), E>,
 ) -> Result<Verified, E> {
-    verify_part(path, extent.cursor(), each)
+    match open_part(path, &extent.cursor())? {
+        Ok(file) => verify(&mut |at, len| file.read(at, len), &index::entries(path), extent.cursor(), each),
+        Err(lost) => Ok(Verified { damaged: vec![lost], ..Verified::default() }),
+    }
 }
 
-/// Like [`verify_file`], for a part of the file. Of the result, only the damage is valid unless the part begins at 0.
-///
-/// # Errors
-/// As [`verify_file`].
-pub fn verify_part<E: From<io::Error>>(
-    path: &Path,
-    part: Cursor,
-    each: &mut dyn FnMut(&BatchHeader, &Bytes) -> Result<(), E>,
-) -> Result<Verified, E> {
-    let known = index::entries(path);
-    let file = match UncachedFile::open(path) {
-        Ok(file) => file,
-        Err(e) if is_damage(&e) || e.kind() == io::ErrorKind::NotFound => {
-            let lost = Damaged {
-                at: part.at,
-                to: part.end,
-                is_unreadable: true,
-                from_offset: part.next,
-                to_offset: part.end_offset,
-                why: format!("the file cannot be opened: {e}"),
-            };
-            return Ok(Verified { damaged: vec![lost], ..Verified::default() });
-        }
-        Err(e) => return Err(named(path, e).into()),
-    };
-    verify(&mut |at, len| file.read(at, len), &known, part, each)
+/// Opens a file in order to read a `part` of it. If the file is missing or damaged, the inner error says that the part is lost.
+pub(super) fn open_part(path: &Path, part: &Cursor) -> io::Result<Result<UncachedFile, Damaged>> {
+    match UncachedFile::open(path) {
+        Ok(file) => Ok(Ok(file)),
+        Err(e) if is_damage(&e) || e.kind() == io::ErrorKind::NotFound => Ok(Err(Damaged {
+            at: part.at,
+            to: part.end,
+            is_unreadable: true,
+            from_offset: part.next,
+            to_offset: part.end_offset,
+            why: format!("the file cannot be opened: {e}"),
+        })),
+        Err(e) => Err(named(path, e)),
+    }
 }

@@ -3,6 +3,8 @@
 pub(crate) mod bypass;
 pub mod checkpoints;
 pub(crate) mod cleaner;
+pub(crate) mod kept;
+mod lacking;
 pub mod rebuild;
 pub mod repair;
 pub(crate) mod scrub;

@@ -10,6 +10,7 @@
 //! 3. When that checkpoint is durable, the segment files are cut, and the log can be appended to again.
 //!
 //! A log that cannot be continued is replaced in the same way, by an empty one with the leader's [`StartState`].
+//! Its files are not removed in step 3, but [kept](crate::log::kept).
 
 use std::ops::Range;
 
@@ -204,19 +205,33 @@ impl PartitionLog {
         Ok(())
     }
 
-    /// Makes the next `Truncate` entry for offset 0 remove everything.
+    /// Makes the log incomplete, and the next `Truncate` entry for offset 0 remove everything. The other replicas have the
+    /// records of an undamaged log, so only the files of a damaged one are kept.
     pub(in crate::log) fn replace_by_nothing(&mut self) {
-        self.replacement = Some(Box::new(self.empty_at(0)));
+        let keeps_files = std::mem::replace(&mut self.incomplete, true);
+        self.replacement = Some(Box::new(Replacement { keeps_files, ..self.empty_at(0) }));
     }
 
     fn empty_at(&self, offset: Offset) -> Replacement {
         let producers = self.producers.begin_at(offset);
-        Replacement { offset, epochs: LeaderEpochs::default(), removals: Removals::default(), producers }
+        Replacement {
+            offset,
+            epochs: LeaderEpochs::default(),
+            removals: Removals::default(),
+            producers,
+            keeps_files: true,
+        }
     }
 
     /// Whether a `Truncate` entry that replaces the log is being written.
     pub fn awaits_replacement(&self) -> bool {
         self.replacement.is_some()
+    }
+
+    /// Whether the log [awaits its replacement](Self::awaits_replacement), and its files have to be kept afterwards.
+    pub fn keeps_files(&self) -> bool {
+        simulated_bug!(DamagedFollowerDeletesLog => return false);
+        self.replacement.as_ref().is_some_and(|replacement| replacement.keeps_files)
     }
 
     /// Whether a `Truncate` entry for `end` in this epoch would keep a part of the log, which must then end exactly there.
@@ -242,7 +257,7 @@ impl PartitionLog {
         Ok(true)
     }
 
-    fn begin_with(&mut self, Replacement { offset, epochs, removals, producers }: Replacement) {
+    fn begin_with(&mut self, Replacement { offset, epochs, removals, producers, .. }: Replacement) {
         self.log_start = offset;
         self.segment_end = offset;
         self.high_watermark = offset;

@@ -6,7 +6,7 @@ use std::ops::Range;
 use chronik_base_protocol::ids::{LeaderEpoch, Offset, WalPosition};
 use chronik_logic_data::log::{FirstBatch, PartitionLog, WalSpan};
 
-use super::{Check, MAX_ATTEMPTS, Source, plan};
+use super::{MAX_ATTEMPTS, Source, plan};
 use crate::flow::Transfer;
 use crate::partition::{Partition, ReadBytes, ReadError, Rest};
 use crate::segments::{self, Cursor, KnownDamage, ReadAhead, Selected, Selection};
@@ -15,8 +15,8 @@ use crate::segments::{self, Cursor, KnownDamage, ReadAhead, Selected, Selection}
 const PIECES_MAX: usize = 1024;
 
 /// Reads the `wanted` batches. Blocks.
-pub(super) fn read(partition: &Partition, wanted: Selection, check: Check) -> Result<ReadBytes, ReadError> {
-    let mut reader = DiskRead::new(partition, wanted, check);
+pub(super) fn read(partition: &Partition, wanted: Selection) -> Result<ReadBytes, ReadError> {
+    let mut reader = DiskRead::new(partition, wanted);
     let rest = loop {
         match reader.step() {
             Ok(Step::Continue) => {}
@@ -41,7 +41,6 @@ struct DiskRead<'a> {
     partition: &'a Partition,
     /// What is still wanted after `read`.
     wanted: Selection,
-    check: Check,
     read: ReadBytes,
     /// The log's version in the last plan.
     version: Option<Version>,
@@ -64,8 +63,8 @@ enum Step {
 }
 
 impl<'a> DiskRead<'a> {
-    fn new(partition: &'a Partition, wanted: Selection, check: Check) -> DiskRead<'a> {
-        DiskRead { partition, wanted, check, read: ReadBytes::default(), version: None, attempts: 1 }
+    fn new(partition: &'a Partition, wanted: Selection) -> DiskRead<'a> {
+        DiskRead { partition, wanted, read: ReadBytes::default(), version: None, attempts: 1 }
     }
 
     fn has_batches(&self) -> bool {
@@ -76,7 +75,7 @@ impl<'a> DiskRead<'a> {
     fn step(&mut self) -> Result<Step, ReadError> {
         let (source, version) = {
             let state = self.partition.state();
-            (plan(&state, self.wanted, self.check)?, Version::of(&state.log))
+            (plan(&state, self.wanted)?, Version::of(&state.log))
         };
         let has_changed = self.version.replace(version) != Some(version);
         if (has_changed && self.has_batches()) || self.read.pieces.len() >= PIECES_MAX {
@@ -213,7 +212,6 @@ mod tests {
     use chronik_base_protocol::ids::BrokerId;
     use chronik_base_protocol::record_batch::BatchBuilder;
 
-    use super::super::check_readable;
     use super::*;
     use crate::testing::TestStorage;
 
@@ -234,7 +232,7 @@ mod tests {
     fn after_plan(partition: &Arc<Partition>) -> DiskRead<'_> {
         let wanted = Selection { from: 0, to: 3, max_bytes: 1000, first_batch: FirstBatch::Always };
         let version = Some(Version::of(&partition.state().log));
-        DiskRead { version, ..DiskRead::new(partition, wanted, check_readable) }
+        DiskRead { version, ..DiskRead::new(partition, wanted) }
     }
 
     #[test]

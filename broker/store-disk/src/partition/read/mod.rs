@@ -1,9 +1,9 @@
 //! Reads records of a partition: from memory, from the write-ahead log, or from segments.
 
 mod disk;
+mod intact;
 pub(super) mod latest;
 pub(super) mod results;
-pub(super) mod salvage;
 pub(super) mod search;
 pub(super) mod threads;
 
@@ -15,7 +15,7 @@ use chronik_base_protocol::compression;
 use chronik_base_protocol::ids::Offset;
 use chronik_base_protocol::record_batch::{Batches, Crc, RecordIter};
 use chronik_base_threads::lock;
-use chronik_logic_data::log::{Closed, FirstBatch, ReadPlan, ReadRequest, ReadUpTo, WalSpan, trim_run};
+use chronik_logic_data::log::{FirstBatch, ReadPlan, ReadRequest, ReadUpTo, WalSpan, trim_run};
 
 use super::{Partition, ReadBytes, ReadError, Rest, State, check_open};
 use crate::segments::Selection;
@@ -28,9 +28,6 @@ fn check_readable(state: &State) -> Result<(), ReadError> {
     check_open(state, ReadError::NotLeader, ReadError::Storage)
 }
 
-/// Says whether a partition may be read.
-type Check = fn(&State) -> Result<(), ReadError>;
-
 /// Where the first of the wanted records are. On a disk, they may be read up to the given offset.
 enum Source {
     Memory(ReadBytes),
@@ -40,8 +37,8 @@ enum Source {
 
 /// Finds the first of the `wanted` records, without any I/O. Records in memory are returned; for those on a disk, the
 /// result says where to read.
-fn plan(state: &State, wanted: Selection, check: Check) -> Result<Source, ReadError> {
-    check(state)?;
+fn plan(state: &State, wanted: Selection) -> Result<Source, ReadError> {
+    check_readable(state)?;
     let Selection { from, to, max_bytes, first_batch } = wanted;
     let log = &state.log;
 
@@ -112,30 +109,13 @@ impl Reader<'_> {
         max_bytes: usize,
         first_batch: FirstBatch,
     ) -> Result<ReadBytes, ReadError> {
-        self.read_checked(Selection { from, to, max_bytes, first_batch }, check_readable).await
-    }
-
-    /// For saving the records of a replica, and for another one that has lost them. Not for clients.
-    pub(crate) async fn read_even_if_fenced(
-        self,
-        from: Offset,
-        to: Offset,
-        max_bytes: usize,
-    ) -> Result<ReadBytes, ReadError> {
-        let check: Check = |state| match state.closed() {
-            Some(Closed::Fenced(_)) => Ok(()),
-            _ => check_readable(state),
-        };
-        self.read_checked(Selection { from, to, max_bytes, first_batch: FirstBatch::Always }, check).await
-    }
-
-    async fn read_checked(self, wanted: Selection, check: Check) -> Result<ReadBytes, ReadError> {
-        let source = plan(&self.partition.state(), wanted, check)?;
+        let wanted = Selection { from, to, max_bytes, first_batch };
+        let source = plan(&self.partition.state(), wanted)?;
         if let Source::Memory(read) = source {
             return Ok(read);
         }
         let this = self.partition.arc();
-        self.partition.disk.readers.run(move || Ok(disk::read(&this, wanted, check))).await?
+        self.partition.disk.readers.run(move || Ok(disk::read(&this, wanted))).await?
     }
 
     /// Reads about `max_bytes` for a follower: also records that are still being flushed here.

@@ -110,7 +110,7 @@ impl TimeSearch<'_> {
             max_bytes: SEARCH_BYTES,
             first_batch: FirstBatch::Always,
         };
-        let read = disk::read(self.partition, wanted, check_readable)?;
+        let read = disk::read(self.partition, wanted)?;
         Ok(match first_at(&read.pieces, timestamp, offsets.start) {
             Some(found) => Searched::Found(found),
             None => Searched::ContinueAt(read.end().unwrap_or(offsets.end)),

@@ -28,6 +28,8 @@ pub(crate) struct Repairs {
     /// Not set on a broker without a peer listener.
     pub replicas: OnceLock<Box<dyn Replicas>>,
     pub due: Arc<ChangedPartitions>,
+    /// The partitions that have got kept files.
+    pub kept: ChangedPartitions,
     failures: Mutex<HashMap<TopicIdPartition, RepairFailure>>,
     /// What the last attempt to rebuild each fenced log has found.
     fences: Mutex<HashMap<TopicIdPartition, FenceState>>,

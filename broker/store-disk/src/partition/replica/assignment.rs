@@ -42,8 +42,7 @@ pub(in crate::partition) struct Assignment {
     pub(super) successor: Option<(BrokerId, BrokerEpoch)>,
     /// Records that the current leader lacks, and that are being set aside. Meanwhile, this replica does not fetch.
     pub(super) to_set_aside: Option<Divergence>,
-    /// The last epoch in which this replica had no records that the leader lacks: it led, its log matched, or it set them aside
-    /// or discarded them.
+    /// The last epoch in which this replica had no records that the leader lacks: it led, or its log matched.
     pub(super) matched_in: Option<LeaderEpoch>,
     pub(super) answers: Answers,
     /// The queues of the brokers that are notified when records become durable.
@@ -139,10 +138,10 @@ impl Assignment {
         self.subscribers = Vec::new();
     }
 
-    /// Stops following until the records that the leader may lack are saved. [`Divergence`] explains the offsets.
-    pub(super) fn begin_set_aside(&mut self, partition: TopicIdPartition, end: Offset, common_end: Offset) {
+    /// Stops following until the records from `end` on, which the leader lacks, are saved.
+    pub(super) fn begin_set_aside(&mut self, partition: TopicIdPartition, end: Offset) {
         self.role = Role::None;
-        self.to_set_aside = Some(Divergence { epoch: self.image.leader_epoch, end, common_end });
+        self.to_set_aside = Some(Divergence { epoch: self.image.leader_epoch, end });
         self.queues.set_aside.add(partition);
     }
 }

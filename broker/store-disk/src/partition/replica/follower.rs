@@ -15,13 +15,10 @@ use chronik_logic_data::flow::bypass::AwaitedBy;
 use chronik_logic_data::internal_topics::INTERNAL_TOPICS;
 use chronik_logic_data::log::{Closed, Until};
 use chronik_logic_data::metadata::PartitionImage;
-use chronik_logic_data::replication::{
-    Answer, Fetch, FetchResult, FollowError, Follower, RestartReason, Step, Window,
-};
+use chronik_logic_data::replication::{Answer, Fetch, FetchResult, FollowError, RestartReason, Step, Window};
 use chronik_logic_data::simulated_bug;
 use chronik_logic_data::wal::format::EntryKind;
 
-use super::set_aside::may_have_lost_records;
 use super::{Assignment, ReplicaQueues, Role, answer, notify};
 use crate::partition::append::Source;
 use crate::partition::disk::free_space;
@@ -229,15 +226,6 @@ impl Following<'_> {
         let Role::Follower { follower, is_behind } = role else { return Ok(Appended::Mismatch) };
         let mut state = partition.state();
 
-        // An incomplete log is about to be replaced, and cannot tell which of its records the leader lacks.
-        // So all of them are set aside if it was not compared with a leader's log since the last unclean election.
-        if state.log.is_incomplete() && may_have_lost_records(&state.log, *matched_in, image) {
-            let log_start = state.log.log_start();
-            // Both offsets are the log start, so the leader is assumed to have none of the records.
-            assignment.begin_set_aside(partition.id, log_start, log_start);
-            return Ok(Appended::Mismatch);
-        }
-
         match follower.answered(&answer, &mut state.log, now_ms()) {
             Ok(Step::Ignore) => Ok(Appended::Mismatch),
             Ok(Step::Truncate(end)) => {
@@ -274,8 +262,7 @@ impl Following<'_> {
             Err(why @ (FollowError::UncleanElection { end, .. } | FollowError::Uncompared { end }))
                 if self.may_set_aside(why, queues, image) =>
             {
-                let common_end = Follower::common_end(&answer.found, end, &state.log);
-                assignment.begin_set_aside(partition.id, end, common_end);
+                assignment.begin_set_aside(partition.id, end);
                 Ok(Appended::Mismatch)
             }
             Err(why) => {
@@ -303,7 +290,7 @@ impl Following<'_> {
     fn fence(self, why: &FollowError) {
         tracing::error!(
             partition = self.partition.name(),
-            "this replica is fenced and keeps its records: {why}. To discard them and resynchronize it from the leader, \
+            "this replica is fenced and keeps its records: {why}. To set them aside and resynchronize it from the leader, \
              run `chronik cluster recopy`"
         );
         self.partition.close(Closed::Fenced(why.to_string()));

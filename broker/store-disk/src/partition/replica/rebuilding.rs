@@ -13,7 +13,7 @@ use chronik_logic_data::tier::TierState;
 
 use super::Assignment;
 use crate::partition::Partition;
-use crate::segments::Loose;
+use crate::segments::{Loose, Part};
 
 /// A fenced log that no other replica can replace.
 pub(crate) struct DamagedLog {
@@ -35,7 +35,8 @@ pub(crate) struct DamagedLog {
 /// The files of a partition.
 pub(crate) struct Files {
     pub listed: Vec<(SegmentState, PathBuf)>,
-    pub loose: Vec<(PathBuf, Loose)>,
+    /// What is not listed, and what is kept.
+    pub others: Vec<io::Result<Part>>,
 }
 
 /// What the rebuild of a log needs from its partition.
@@ -89,19 +90,24 @@ impl Rebuilding<'_> {
         })
     }
 
-    /// What the log has lost, if anything, even if another replica can replace it.
-    pub fn loss(self) -> Option<Loss> {
-        self.partition.state().log.loss().cloned()
-    }
-
     /// Blocks.
-    pub fn files(self) -> io::Result<Files> {
+    pub fn files(self) -> Files {
         let segments = &self.partition.on_disk().segments;
         let with_path = |state: SegmentState| {
             let path = segments.path_of(&state);
             (state, path)
         };
-        Ok(Files { listed: segments.states().into_iter().map(with_path).collect(), loose: segments.loose()? })
+        Files {
+            listed: segments.states().into_iter().map(with_path).collect(),
+            others: segments.other_parts(),
+        }
+    }
+
+    /// The parts of the files that a rebuild removes, if it keeps the segments up to `kept`. Blocks.
+    pub fn removed_parts(self, kept: SegmentsEnd) -> io::Result<Vec<Part>> {
+        let segments = &self.partition.on_disk().segments;
+        let listed = segments.listed_parts().filter(|part| part.cursor.end_offset > kept.offset);
+        listed.map(Ok).chain(segments.unlisted_parts()).collect()
     }
 
     /// Creates the file for fetched batches from `first` on. Blocks.

@@ -1,8 +1,7 @@
 //! A replica that has records which its new leader lacks saves them in a file, and removes them without an administrator: with
 //! `unclean.leader.election.enable`, after a loss was accepted, and if it has missed the comparison of logs after a crash.
-//! A replica that is resynchronized because it is incomplete
-//! cannot tell which records these are, so after any unclean election it saves all intact ones. Nothing reads or removes these
-//! files.
+//! If its log cannot be cut there, it is resynchronized, and these records are set aside from its kept files (`upkeep/kept`).
+//! Nothing reads or removes the files in `set-aside/`.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -19,7 +18,6 @@ use tokio::task::spawn_blocking;
 use super::Role;
 use crate::partition::Partition;
 use crate::partition::disk::free_space;
-use crate::partition::read::salvage::salvage;
 use crate::wal::files::sync_dir;
 
 /// The directory for these files, below the data directory.
@@ -35,23 +33,12 @@ pub(super) struct Divergence {
     pub epoch: LeaderEpoch,
     /// The leader lacks the records from here on.
     pub end: Offset,
-    /// The leader has the records before this offset. Whether it has those from here to `end` is not known yet.
-    pub common_end: Offset,
 }
 
 /// Why records are to be set aside.
 enum Pending {
     Moved(PartitionImage),
     Divergent(Divergence),
-}
-
-/// The records that were saved.
-struct Saved {
-    from: Offset,
-    path: PathBuf,
-    /// Whether the log can be truncated. Otherwise the replica has to be resynchronized.
-    is_cut: bool,
-    has_markers: bool,
 }
 
 /// What the records from an offset on contain.
@@ -88,7 +75,8 @@ pub async fn set_aside_pending(partition: &Partition) {
     }
 }
 
-/// Saves the records that the leader lacks. Then the replica follows again, and is either truncated or resynchronized.
+/// Saves the records that the leader lacks, so that the log can be truncated, or else has it resynchronized. Then the replica
+/// follows again.
 async fn set_aside_divergent(partition: &Partition, found: Divergence) {
     let saved = save(partition, found).await;
 
@@ -105,7 +93,7 @@ async fn set_aside_divergent(partition: &Partition, found: Divergence) {
             tracing::error!(
                 partition = partition.name(),
                 "the leader lacks the records from offset {} on, and they cannot be set aside: {e}. This replica keeps them, \
-                 and retries. To discard them and resynchronize it from the leader, run `chronik cluster recopy`",
+                 and retries",
                 found.end
             );
             return assignment.queues.set_aside.add_after(partition.id, RETRY_AFTER);
@@ -113,68 +101,51 @@ async fn set_aside_divergent(partition: &Partition, found: Divergence) {
     };
 
     assignment.to_set_aside = None;
-    if !saved.is_cut {
-        // The whole log is replaced, and need not be saved again before that.
-        assignment.matched_in = Some(found.epoch);
+    let outcome = if let Some(path) = &saved {
+        format!(
+            "The records from offset {} on are saved in {}, and removed from the log",
+            found.end,
+            path.display()
+        )
+    } else {
         let log = &mut partition.state().log;
         if !log.is_incomplete() {
             log.withdraw();
         }
-    }
-    log_saved(partition, &saved);
-
-    partition.replication().take_role(assignment);
-    if let Role::Follower { follower, .. } = &mut assignment.role {
-        follower.saved_from = Some(saved.from);
-    }
-}
-
-fn log_saved(partition: &Partition, Saved { from, path, is_cut, has_markers }: &Saved) {
-    let outcome =
-        if *is_cut { "removed from the log" } else { "this replica is resynchronized from the leader" };
-    let advice = if *has_markers {
-        ". They include transaction markers: check for hanging transactions with `kafka-transactions find-hanging`"
-    } else {
-        ""
+        "This replica is resynchronized from the leader, and then sets aside what the leader lacks".to_owned()
     };
     tracing::warn!(
         partition = partition.name(),
         "the leader may lack acknowledged records of this replica, because it was elected uncleanly, or after a crash \
-         while this replica was absent. The records from offset {from} on are saved in {}, and {outcome}{advice}",
-        path.display()
+         while this replica was absent. {outcome}"
     );
+
+    partition.replication().take_role(assignment);
+    if let Role::Follower { follower, .. } = &mut assignment.role {
+        follower.saved_from = saved.map(|_| found.end);
+    }
 }
 
-/// Saves the records that the truncation or resynchronization will remove, unless the leader is known to have them. The file has
-/// Kafka's format.
-async fn save(partition: &Partition, found: Divergence) -> io::Result<Saved> {
+/// Saves the records that the truncation will remove, in a file of Kafka's format. `None` if the log cannot be cut there.
+async fn save(partition: &Partition, found: Divergence) -> io::Result<Option<PathBuf>> {
     let end = flushed_end(partition).await;
-    let mut survey = survey_of(partition, found.end, end).await?;
+    let survey = survey_of(partition, found.end, end).await?;
 
-    // If the log cannot be cut, it is replaced, and more of it has to be saved.
-    let this = partition.arc();
     // The state of transactions can be undone only for markers above the high watermark.
+    let this = partition.arc();
     let is_cut = (!survey.has_markers || found.end >= partition.high_watermark())
         && !survey.is_damaged
         && spawn_blocking(move || prepare_cut(&this, found)).await?;
-    let from = if is_cut { found.end } else { found.common_end };
-    if from < found.end {
-        survey = survey_of(partition, from, end).await?;
+    if !is_cut {
+        return Ok(None);
     }
-
-    let path = store(partition, from..end, survey.bytes, &format!("epoch-{}", found.epoch)).await?;
-    Ok(Saved { from, path, is_cut, has_markers: survey.has_markers })
+    store(partition, found.end..end, survey.bytes, &format!("epoch-{}", found.epoch)).await.map(Some)
 }
 
 pub(super) async fn save_whole(partition: &Partition, label: &str) -> io::Result<PathBuf> {
     let end = flushed_end(partition).await;
     let from = partition.log_start();
     store(partition, from..end, partition.size_bytes(), label).await
-}
-
-pub(super) async fn save_from(partition: &Partition, from: Offset, label: &str) -> io::Result<PathBuf> {
-    let end = partition.state().log.durable_end();
-    store(partition, from..end, survey_of(partition, from, end).await?.bytes, label).await
 }
 
 async fn flushed_end(partition: &Partition) -> Offset {
@@ -185,36 +156,57 @@ async fn flushed_end(partition: &Partition) -> Offset {
     end
 }
 
-/// Writes the records with these `offsets`, which take `bytes`, into a directory whose name ends with `label`.
+/// Writes the log's intact batches with these `offsets`, which take `bytes`, into a directory whose name ends with `label`.
 async fn store(
     partition: &Partition,
     offsets: Range<Offset>,
     bytes: u64,
     label: &str,
 ) -> io::Result<PathBuf> {
-    let Range { start: from, end } = offsets;
-    // Filling the disk in each attempt would stop the producers of other topics.
-    if !partition.disk.space.has_room_for(bytes) {
-        return Err(io::Error::other(format!("not enough free disk space for {bytes} bytes")));
-    }
-
-    let name = dir_name(partition, label);
-    let partition = partition.arc();
+    let (partition, label) = (partition.arc(), label.to_owned());
     spawn_blocking(move || {
-        let path = unused_path(&partition.disk.data_dir.join(DIRECTORY), &name, from)?;
-
-        // The file gets its name only when it is complete.
-        let unfinished = path.with_extension("tmp");
-        write_intact(&partition, from..end, &unfinished).inspect_err(|_| _ = fs::remove_file(&unfinished))?;
-        fs::rename(unfinished, &path)?;
-
-        // Up to the data directory, since the directories in between may be new.
-        for dir in path.ancestors().skip(1).take(3) {
-            sync_dir(dir)?;
-        }
-        Ok(path)
+        write_set_aside(&partition, &label, offsets.start, bytes, &mut |write| {
+            if partition.reader().search_log(offsets.clone(), &mut |_, batch| write(&batch).map(|()| true))? {
+                tracing::warn!(
+                    partition = partition.name(),
+                    "some of the records to set aside are damaged; only the intact ones are saved"
+                );
+            }
+            Ok(())
+        })
     })
     .await?
+}
+
+/// Appends a batch to a file.
+type WriteBatch<'a> = &'a mut dyn FnMut(&[u8]) -> io::Result<()>;
+
+/// Writes a durable file with the batches from `fill`, which begin at the offset `from` and take `bytes`. It is in a directory
+/// whose name ends with `label`. Blocks.
+pub(crate) fn write_set_aside(
+    partition: &Partition,
+    label: &str,
+    from: Offset,
+    bytes: u64,
+    fill: &mut dyn FnMut(WriteBatch<'_>) -> io::Result<()>,
+) -> io::Result<PathBuf> {
+    // Filling the disk in each attempt would stop the producers of other topics.
+    if !partition.disk.space.has_room_for(bytes) {
+        return Err(io::Error::other(format!("not enough free disk space to set aside {bytes} bytes")));
+    }
+
+    let path = unused_path(&partition.disk.data_dir.join(DIRECTORY), &dir_name(partition, label), from)?;
+
+    // The file gets its name only when it is complete.
+    let unfinished = path.with_extension("tmp");
+    write_file(partition, &unfinished, fill).inspect_err(|_| _ = fs::remove_file(&unfinished))?;
+    fs::rename(unfinished, &path)?;
+
+    // Up to the data directory, since the directories in between may be new.
+    for dir in path.ancestors().skip(1).take(3) {
+        sync_dir(dir)?;
+    }
+    Ok(path)
 }
 
 fn dir_name(partition: &Partition, label: &str) -> String {
@@ -287,34 +279,31 @@ async fn survey_of(partition: &Partition, from: Offset, end: Offset) -> io::Resu
     let this = partition.arc();
     spawn_blocking(move || {
         let mut survey = Survey::default();
-        survey.is_damaged = salvage(&this, from..end, &mut |header, batch| {
+        survey.is_damaged = this.reader().search_log(from..end, &mut |header, batch| {
             survey.bytes += batch.len() as u64;
             survey.has_markers |= header.is_control();
-            Ok(())
+            Ok(true)
         })?;
         Ok(survey)
     })
     .await?
 }
 
-/// Writes the intact batches with these offsets to a new file. Blocks.
-fn write_intact(partition: &Partition, offsets: Range<Offset>, path: &Path) -> io::Result<()> {
+/// Writes and flushes a new file with the batches from `fill`. Blocks.
+fn write_file(
+    partition: &Partition,
+    path: &Path,
+    fill: &mut dyn FnMut(WriteBatch<'_>) -> io::Result<()>,
+) -> io::Result<()> {
     path.parent().map(fs::create_dir_all).transpose()?;
     let file = File::create(path)?;
     let mut writer = partition.disk.wal.pacer().writer(&file, &|| Pressure::NONE);
-    let is_damaged = salvage(partition, offsets, &mut |_, batch| {
+    fill(&mut |batch| {
         if partition.disk.space.admits(batch.len() as u64) {
             writer.write_all(batch)
         } else {
             Err(io::Error::other(free_space::REFUSED))
         }
     })?;
-
-    if is_damaged {
-        tracing::warn!(
-            partition = partition.name(),
-            "some of the records to set aside are damaged; only the intact ones are saved"
-        );
-    }
     writer.flush()
 }

@@ -235,16 +235,6 @@ fn a_damaged_replica_is_replaced_by_its_leaders_records() {
     }
 }
 
-/// The values in all files that were set aside.
-fn set_aside_values(partition: &Partition) -> Vec<String> {
-    let dirs = std::fs::read_dir(partition.disk.data_dir.join("set-aside")).into_iter().flatten();
-    let files = dirs.flat_map(|dir| std::fs::read_dir(dir.unwrap().path()).unwrap());
-    let batches =
-        files.flat_map(|file| chronik_client::batches(std::fs::read(file.unwrap().path()).unwrap().into()));
-    let records = batches.flat_map(|batch| batch.unwrap().records().unwrap());
-    records.map(|record| String::from_utf8(record.value.unwrap().to_vec()).unwrap()).collect()
-}
-
 /// An incomplete replica with a to d in a segment, where b is damaged, and e in the WAL. Another one was elected uncleanly.
 fn damaged_after_unclean_election() -> (TestStorage, Arc<Partition>, PartitionImage) {
     let mut storage = TestStorage::new();
@@ -271,26 +261,23 @@ fn damaged_after_unclean_election() -> (TestStorage, Arc<Partition>, PartitionIm
 }
 
 #[test]
-fn a_damaged_replica_saves_its_intact_records_before_it_follows_an_unclean_leader() {
-    for (divergent_records, saved) in [(DivergentRecords::SetAside, "acde"), (DivergentRecords::Discard, "")]
-    {
-        let (mut storage, partition, mut image) = damaged_after_unclean_election();
-        let queues = Arc::new(ReplicaQueues::new(BrokerId(1)));
-        queues.feature_level.store(INTEGRITY_LEVEL, Ordering::Relaxed);
-        partition.replication().apply_assignment(&queues, &image, 1);
-        partition.withdrawing().resynchronize(divergent_records).unwrap();
-        image.leader_epoch.0 += 1;
-        partition.replication().apply_assignment(&queues, &image, 1);
-        while partition.state().log.log_end() > 0 {
-            let to = partition.follower().next_fetch(LEADER, FetchedBy::CatchingUp).unwrap();
-            let found = FetchResult::Deleted { begins: 0, restart: None };
-            partition.follower().fetch_answered(Answer { to, found }).unwrap();
-            storage.runtime.block_on(set_aside_pending(&partition));
-            storage.settle();
-            storage.checkpoint(false).unwrap();
-        }
-        assert_eq!(set_aside_values(&partition).concat(), saved);
+fn a_damaged_replica_sets_aside_the_intact_records_that_an_unclean_leader_lacks() {
+    let (mut storage, partition, mut image) = damaged_after_unclean_election();
+    let queues = Arc::new(ReplicaQueues::new(BrokerId(1)));
+    let empty =
+        FetchResult::Records { batches: Bytes::new(), high_watermark: 0, log_start: 0, held_from: None };
+    partition.replication().apply_assignment(&queues, &image, 1);
+    for found in [FetchResult::Deleted { begins: 0, restart: None }, empty] {
+        let to = partition.follower().next_fetch(LEADER, FetchedBy::CatchingUp).unwrap();
+        partition.follower().fetch_answered(Answer { to, found }).unwrap();
+        storage.settle();
+        storage.checkpoint(false).unwrap();
     }
+
+    image.isr.push(BrokerId(1));
+    partition.replication().apply_assignment(&queues, &image, 1);
+    storage.compare_kept();
+    assert_eq!(storage.set_aside_values().concat(), "acde");
 }
 
 #[test]
@@ -341,7 +328,7 @@ fn a_replica_that_has_missed_the_comparison_sets_aside_what_it_cuts() {
             storage.checkpoint(false).unwrap();
         }
         assert_eq!(values(&storage, &partition), ["a"]);
-        assert_eq!(set_aside_values(&partition), ["b", "c"]);
+        assert_eq!(storage.set_aside_values(), ["b", "c"]);
     }
 }
 
@@ -349,7 +336,7 @@ fn a_replica_that_has_missed_the_comparison_sets_aside_what_it_cuts() {
 fn a_file_that_was_set_aside_is_not_replaced() {
     let (storage, partition, _) = damaged_after_unclean_election();
     (0..2).for_each(|_| _ = storage.runtime.block_on(set_aside::save_whole(&partition, "same")).unwrap());
-    assert_eq!(set_aside_values(&partition).concat(), "acdeacde");
+    assert_eq!(storage.set_aside_values().concat(), "acdeacde");
 }
 
 #[test]
@@ -364,7 +351,7 @@ fn a_damaged_replica_that_moves_away_is_kept_until_its_intact_records_are_saved(
         storage.settle();
         storage.checkpoint(false).unwrap();
         assert_eq!(partition.state().log.log_end(), log_end);
-        assert_eq!(set_aside_values(&partition).concat(), saved);
+        assert_eq!(storage.set_aside_values().concat(), saved);
     }
 }
 
@@ -472,7 +459,8 @@ fn a_cut_that_cannot_be_verified_has_the_replica_resynchronized() {
             .unwrap();
         storage.settle();
         storage.checkpoint(false).unwrap();
-        assert!(partition.is_open() && storage.damaged().is_empty() && storage.files().is_empty());
+        assert!(partition.is_open() && storage.damaged().is_empty());
+        assert!(storage.files().iter().all(|path| path.parent().unwrap().ends_with("0.kept-1")));
     }
 }
 

@@ -15,6 +15,7 @@ use crate::wal::LoggedRun;
 /// bypass the log were before the entry. Returns whether log and segments were cut. If the place of the cut cannot be verified, the replica is resynchronized instead.
 pub(crate) fn truncate(partition: &Partition, run: LoggedRun) -> bool {
     let end = run.item.first;
+    partition.keeping().save_wal_only();
     let is_cut = cut(partition, &mut partition.on_disk(), run);
     is_cut.unwrap_or_else(|e| {
         partition
@@ -39,6 +40,7 @@ fn cut(
         kept_bytes = cut?;
     }
 
+    let keeps_files = partition.state().log.keeps_files();
     let effect = partition.change(|state| state.durable(&item, position, bytes, answer));
     if effect.map_err(io::Error::other)? != Effect::Truncated {
         return Ok(false);
@@ -49,6 +51,15 @@ fn cut(
         let log = &partition.state().log;
         (log.log_end(), log.is_being_replaced(), log.producers().clone())
     };
+    if is_replaced
+        && keeps_files
+        && let Err(e) = on_disk.segments.begin_keeping()
+    {
+        tracing::warn!(
+            partition = partition.name(),
+            "cannot write the list of the segments that are kept: {e}"
+        );
+    }
     let kept_end = if is_replaced { 0 } else { end };
     on_disk.segments.cut(kept_end, kept_bytes);
     on_disk.unlogged.clear();
@@ -89,6 +100,7 @@ pub(crate) fn complete(partition: &Partition, truncated_at: WalPosition) -> io::
     // Files with the same names may be created from here on.
     partition.on_disk().segments.remove_cut(&|path| partition.disk.discard_file(path))?;
     partition.state().checkpointed(truncated_at);
+    partition.keeping().queue_for_comparison();
     partition.replication().take_role_again();
     Ok(())
 }

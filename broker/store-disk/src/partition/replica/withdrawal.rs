@@ -11,7 +11,6 @@ use chronik_logic_data::reports::Withdrawal;
 use thiserror::Error;
 
 use super::Assignment;
-use super::set_aside::save_from;
 use crate::partition::{Partition, State};
 
 /// Why a replica cannot be resynchronized.
@@ -21,14 +20,6 @@ pub enum ResyncRefused {
     NoOtherInSync,
     #[error("resynchronizing a replica needs feature level {INTEGRITY_LEVEL}: run `chronik cluster upgrade`")]
     FeatureLevel,
-}
-
-/// What becomes of records that the leader may lack after an unclean election.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum DivergentRecords {
-    SetAside,
-    /// An administrator has accepted their loss.
-    Discard,
 }
 
 /// Whether this replica has to ask the controller to exclude it from the ISR and from elections.
@@ -48,11 +39,12 @@ pub struct Withdrawing<'a> {
 }
 
 impl Withdrawing<'_> {
-    /// Makes this replica leave the ISR, discard its log, and fetch it again from the leader.
+    /// Makes this replica leave the ISR, and fetch its log again from the leader. The old files are kept until
+    /// they have been compared with the new log, and the records that it lacks are set aside.
     ///
     /// # Errors
     /// See [`ResyncRefused`]; nothing has changed then.
-    pub fn resynchronize(self, divergent_records: DivergentRecords) -> Result<(), ResyncRefused> {
+    pub fn resynchronize(self) -> Result<(), ResyncRefused> {
         let mut assignment = self.partition.assignment();
         let assignment = assignment.as_mut().ok_or(ResyncRefused::NoOtherInSync)?;
         let Assignment { queues, image, .. } = &*assignment;
@@ -62,10 +54,7 @@ impl Withdrawing<'_> {
         if image.isr.iter().all(|id| *id == queues.me) {
             return Err(ResyncRefused::NoOtherInSync);
         }
-        if divergent_records == DivergentRecords::Discard {
-            assignment.matched_in = Some(image.leader_epoch);
-            assignment.to_set_aside = None;
-        }
+        assignment.to_set_aside = None;
         self.partition.state().log.withdraw();
         self.partition.replication().take_role(assignment);
         Ok(())
@@ -83,8 +72,8 @@ impl Withdrawing<'_> {
     }
 
     /// Called when this leader cannot read the records that `follower` needs next. If they are uncommitted, nobody can
-    /// repair them, and no replica would ever be in sync again. So it sets them aside, and transfers leadership to that
-    /// follower, which has all committed records.
+    /// repair them, and no replica would ever be in sync again. So it transfers leadership to that follower, which has all
+    /// committed records. The intact records after the damage are set aside from the kept files.
     pub fn yield_to(self, follower: BrokerId, from: Offset) {
         let is_stuck =
             self.partition.assignment().as_ref().is_some_and(|Assignment { queues, image, .. }| {
@@ -92,28 +81,7 @@ impl Withdrawing<'_> {
                 can_withdraw && image.isr == [queues.me] && image.elr.contains(&follower)
             });
         if is_stuck && self.partition.is_open() && from >= self.partition.high_watermark() {
-            let why = format!("its uncommitted records at offset {from} are damaged");
-            self.partition.close(Closed::Fenced(why.clone()));
-            let partition = self.partition.arc();
-            tokio::spawn(async move { partition.withdrawing().set_aside_and_resynchronize(from, why).await });
-        }
-    }
-
-    /// The intact records after the damage may have been acknowledged, with `acks=1`.
-    async fn set_aside_and_resynchronize(self, from: Offset, why: String) {
-        match save_from(self.partition, from, "uncommitted").await {
-            Ok(path) => self.fence_and_resynchronize(format!(
-                "{why}. The intact records from that offset on are saved in {}",
-                path.display()
-            )),
-            Err(e) => {
-                tracing::error!(
-                    partition = self.partition.name(),
-                    "this replica is fenced and keeps its records: {why}, and the later ones cannot be set aside: {e}. \
-                     To discard them and resynchronize it from the leader, run `chronik cluster recopy`"
-                );
-                self.partition.replication().take_role_again();
-            }
+            self.fence_and_resynchronize(format!("its uncommitted records at offset {from} are damaged"));
         }
     }
 

@@ -32,10 +32,15 @@ impl Checkpointing<'_> {
 
     /// The position from which the partition needs the write-ahead log.
     pub fn needed_position(self, is_wal_short: bool) -> Option<WalPosition> {
-        let log = &self.partition.state().log;
         // The entry that replaces an incomplete log may wait for the very WAL files that its unreadable records hold.
-        let is_given_up = is_wal_short && log.is_incomplete() && log.awaits_replacement();
-        log.oldest_needed().filter(|_| !is_given_up)
+        {
+            let log = &self.partition.state().log;
+            if !(is_wal_short && log.is_incomplete() && log.awaits_replacement()) {
+                return log.oldest_needed();
+            }
+        }
+        self.partition.keeping().save_wal_only();
+        None
     }
 
     /// What the checkpoint stores about the partition.

@@ -95,15 +95,12 @@ fn verifying_an_intact_file_returns_its_index() {
 
 #[test]
 fn as_few_offsets_as_possible_are_lost() {
-    let segment = TestSegment::new();
-    let index: Vec<Offset> = index::entries(&segment.path()).iter().map(|e| e.offset).collect();
-    let behind = |offset: Offset| *index.iter().find(|o| **o > offset).unwrap();
     for (what, field, with, lost) in [
         ("a record", 100, [0xff; 2].as_slice(), (40, 41)),
         ("the checksum", 17, &[1, 2, 3, 4], (40, 41)),
-        ("a length that leads nowhere", 8, &[0, 0, 9, 0], (40, behind(40))),
-        ("a length beyond the file", 8, &[0x7f, 0, 0, 0], (40, behind(40))),
-        ("no batch at all", 0, &[0; 70], (40, behind(40))),
+        ("a length that leads nowhere", 8, &[0, 0, 9, 0], (40, 41)),
+        ("a length beyond the file", 8, &[0x7f, 0, 0, 0], (40, 41)),
+        ("no batch at all", 0, &[0; 70], (40, 41)),
         ("an offset too low", 0, &3_i64.to_be_bytes(), (40, 41)),
         ("an offset beyond the end", 0, &1000_i64.to_be_bytes(), (40, 41)),
         // Only the following batch reveals that the offset is wrong.
@@ -119,11 +116,11 @@ fn as_few_offsets_as_possible_are_lost() {
 }
 
 #[test]
-fn without_an_index_everything_after_a_damaged_length_is_lost() {
+fn the_batch_after_a_damaged_length_is_found_without_an_index() {
     let mut segment = TestSegment::new();
     segment.overwrite(segment.at(40) + 8, &[0, 0, 9, 0]);
     std::fs::remove_file(index::path_of(&segment.path())).unwrap();
-    assert_eq!(segment.offsets(), [(40, END)]);
+    assert_eq!(segment.offsets(), [(40, 41)]);
 }
 
 #[test]

@@ -1,8 +1,10 @@
 //! Asks the other replicas and the tier about the records that a fenced log lacks. All functions block.
 
 use std::cmp::Reverse;
+use std::fs::File;
 use std::io::{self, Write};
 use std::ops::Range;
+use std::path::PathBuf;
 
 use chronik_base_protocol::ids::Offset;
 use chronik_base_protocol::record_batch::{BatchHeader, Batches, Crc};
@@ -15,7 +17,7 @@ use super::offsets::Offsets;
 use crate::partition::Partition;
 use crate::partition::repair::source::Source;
 use crate::partition::replica::DamagedLog;
-use crate::segments::Loose;
+use crate::segments::Part;
 
 /// Copies the missing batches that any source has into loose files, and adds them to `found`. Without `may_ask_replicas`, the tier
 /// is the only source.
@@ -61,13 +63,36 @@ fn fetch_from(
     offsets: Range<Offset>,
     found: &mut Found,
 ) -> io::Result<()> {
+    let mut copy = None;
+    let copied = copy_from(source, partition, damaged, offsets, &mut copy);
+
+    // What was copied before an error counts, too. Otherwise each attempt would leave another file with the same batches.
+    if let Some((path, _)) = copy {
+        let missing_before = found.missing.clone();
+        if let Some(part) = Part::unlisted(&path, None)? {
+            found.search_other(partition, damaged, &part)?;
+        }
+        if found.missing == missing_before {
+            std::fs::remove_file(path)?;
+        }
+    }
+    copied
+}
+
+/// Writes the source's batches to `copy`, which is created for the first of them.
+fn copy_from(
+    source: Source,
+    partition: &Partition,
+    damaged: &DamagedLog,
+    offsets: Range<Offset>,
+    copy: &mut Option<(PathBuf, File)>,
+) -> io::Result<()> {
     // The tier has only committed records, so it needs no epoch to identify them.
     let is_same = |header: &BatchHeader| match source {
         Source::Replica(_) => is_lost_batch(damaged, header),
         Source::Tier => is_whole(header),
     };
 
-    let mut copy = None;
     let mut next = offsets.start;
     while next < offsets.end {
         check_running(partition)?;
@@ -77,7 +102,7 @@ fn fetch_from(
         let asked_from = next;
         for (header, range) in Batches::new(&batches, Crc::Check).map_while(Result::ok) {
             if header.base_offset >= next && is_same(&header) {
-                let (_, file) = match &mut copy {
+                let (_, file) = match copy {
                     Some(copy) => copy,
                     None => copy.insert(partition.rebuilding().create_for_fetched(header.base_offset)?),
                 };
@@ -89,13 +114,13 @@ fn fetch_from(
             break;
         }
     }
-    copy.map_or(Ok(()), |(path, _)| found.search_loose(partition, damaged, &path, 0, Loose::Fetched))
+    Ok(())
 }
 
 fn ask(source: Source, partition: &Partition, offsets: Range<Offset>) -> io::Result<RepairAnswer> {
     source.read(
         partition,
-        RepairRequest { partition: partition.id, offsets, is_whole_copy: false, is_fenced: true },
+        RepairRequest { partition: partition.id, offsets, is_whole_copy: false, is_search: true },
     )
 }
 

@@ -16,7 +16,7 @@ use super::check_running;
 use super::offsets::Offsets;
 use crate::partition::Partition;
 use crate::partition::replica::{DamagedLog, Files};
-use crate::segments::{Cursor, Loose, named, verify_part, walk_part};
+use crate::segments::{self, Cursor, Origin, length_of, walk_part};
 
 /// See the module's documentation.
 pub struct Found {
@@ -53,18 +53,16 @@ impl Found {
         if damaged.loss.is_accepted {
             partition.rebuilding().restore_lengths()?;
         }
-        let files = partition.rebuilding().files()?;
+        let files = partition.rebuilding().files();
         let mut found = Found::before_damaged_end(damaged, &files)?;
 
         let kept = found.kept;
         for (state, path) in files.listed.iter().filter(|(state, _)| state.end_offset > kept.offset) {
-            let mut cursor = Cursor::of(state);
+            let mut part = segments::Part::listed(path, state);
             if state.base_offset < kept.offset {
-                cursor = Cursor { at: kept.bytes, next: kept.offset, ..cursor };
+                part.cursor = Cursor { at: kept.bytes, next: kept.offset, ..part.cursor };
             }
-            for part in split_at(cursor, &damaged.loss.run_starts) {
-                found.search_listed(partition, damaged, path, part)?;
-            }
+            found.search_listed(partition, damaged, &part)?;
         }
 
         if found.missing.is_empty() {
@@ -74,12 +72,11 @@ impl Found {
 
         // Deleted records are needed only for the state of their producers.
         found.missing.remove(0..damaged.log_start.min(damaged.loss.producers.end_offset()));
-        for (path, kind) in &files.loose {
-            found.search_loose(partition, damaged, path, 0, *kind)?;
-        }
-        // A run whose item is lost lies after the listed length of its file.
-        for (state, path) in files.listed.iter().filter(|(state, _)| state.end_offset >= kept.offset) {
-            found.search_loose(partition, damaged, path, state.bytes, Loose::Unlisted)?;
+        for part in files.others {
+            // A directory that cannot be read matters only if it may have what is missing.
+            if !found.missing.is_empty() {
+                found.search_other(partition, damaged, &part?)?;
+            }
         }
         Ok(found)
     }
@@ -118,50 +115,48 @@ impl Found {
         &mut self,
         partition: &Partition,
         damaged: &DamagedLog,
-        path: &Path,
-        part: Cursor,
+        part: &segments::Part,
     ) -> io::Result<()> {
-        let path: Arc<Path> = path.into();
-        let damaged_offsets = each_intact(partition, &path, part, &mut |at, header, _| {
+        let damage = part.search(&(0..Offset::MAX), &damaged.loss.run_starts, &mut |at, header, _| {
             if has_recorded_epoch(damaged, header) {
-                self.add(&path, at, header);
+                self.add(&part.path, at, header);
             } else {
                 self.missing.insert(header.base_offset..header.next_offset());
             }
+            check_running(partition).map(|()| true)
         })?;
-        for offsets in damaged_offsets {
-            self.missing.insert(offsets);
+        for part in damage {
+            self.missing.insert(part.from_offset..part.to_offset);
         }
         Ok(())
     }
 
-    /// Takes the missing batches that a file has from the position `from` on.
-    pub fn search_loose(
+    /// Takes the missing batches from a part of a file that does not belong to the log.
+    pub fn search_other(
         &mut self,
         partition: &Partition,
         damaged: &DamagedLog,
-        path: &Path,
-        from: u64,
-        kind: Loose,
+        part: &segments::Part,
     ) -> io::Result<()> {
-        let end = length_of(path)?;
-        if self.missing.is_empty() || from >= end {
-            return Ok(());
-        }
-
-        let path: Arc<Path> = path.into();
-        let part = Cursor { at: from, next: 0, end, end_offset: Offset::MAX, is_dense: false };
-        let searched = each_intact(partition, &path, part, &mut |at, header, _| {
-            // Nothing vouches for an unlisted segment, so it is checked like another replica.
-            let is_same = match kind {
-                Loose::Replayed | Loose::Fetched => has_recorded_epoch(damaged, header),
-                Loose::Unlisted => is_lost_batch(damaged, header),
+        let span = self.missing.ranges().reduce(|first, last| first.start..last.end).unwrap_or_default();
+        let searched = part.search(&span, &damaged.loss.run_starts, &mut |at, header, _| {
+            // Nothing vouches for an unlisted or kept segment, so it is checked like another replica.
+            let is_same = match part.origin {
+                Origin::Listed | Origin::Saved => has_recorded_epoch(damaged, header),
+                Origin::Unlisted | Origin::Kept => is_lost_batch(damaged, header),
             };
             if is_same && self.missing.contains(&(header.base_offset..header.next_offset())) {
-                self.add(&path, at, header);
+                self.add(&part.path, at, header);
             }
+            check_running(partition).map(|()| true)
         });
         searched.map(drop)
+    }
+
+    /// Whether the rebuilt log lacks a batch of the partition's files.
+    pub fn lacks(&self, damaged: &DamagedLog, header: &BatchHeader) -> bool {
+        let is_in_hole = self.missing.contains(&(header.base_offset..header.base_offset + 1));
+        is_in_hole || header.next_offset() > damaged.log_end || !has_recorded_epoch(damaged, header)
     }
 
     fn add(&mut self, path: &Arc<Path>, at: u64, header: &BatchHeader) {
@@ -210,22 +205,6 @@ impl Found {
     }
 }
 
-/// The parts of a segment between those of the `starts` that lie within it.
-pub fn split_at(whole: Cursor, starts: &[SegmentsEnd]) -> Vec<Cursor> {
-    let mut parts = Vec::new();
-    let mut rest = whole;
-    for start in starts {
-        if (rest.next + 1..rest.end_offset).contains(&start.offset)
-            && (rest.at + 1..rest.end).contains(&start.bytes)
-        {
-            parts.push(Cursor { end: start.bytes, end_offset: start.offset, ..rest });
-            rest = Cursor { at: start.bytes, next: start.offset, ..rest };
-        }
-    }
-    parts.push(rest);
-    parts
-}
-
 /// Whether a batch of unknown origin is one that the log has lost: it has the same offsets and leader epoch (invariant 6), and
 /// all its records.
 pub fn is_lost_batch(damaged: &DamagedLog, header: &BatchHeader) -> bool {
@@ -255,43 +234,4 @@ fn intact_end_of(state: &SegmentState, path: &Path) -> io::Result<Offset> {
         })?;
     }
     Ok(end)
-}
-
-/// 0 for a missing file.
-fn length_of(path: &Path) -> io::Result<u64> {
-    match std::fs::metadata(path) {
-        Ok(file) => Ok(file.len()),
-        Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(0),
-        Err(e) => Err(named(path, e)),
-    }
-}
-
-/// Calls `each` with the position of every intact batch in a part of a file. Returns the offsets of the damaged ones.
-pub fn each_intact(
-    partition: &Partition,
-    path: &Path,
-    part: Cursor,
-    each: &mut dyn FnMut(u64, &BatchHeader, &Bytes),
-) -> io::Result<Vec<Range<Offset>>> {
-    // First the damage, since a batch may turn out to have a wrong offset only by the next one.
-    let damaged = verify_part(path, part, &mut |_, _| check_running(partition))?.damaged;
-
-    let mut stretches = Vec::new();
-    let mut rest = part;
-    for damage in &damaged {
-        stretches.push(Cursor { end: damage.at, ..rest });
-        rest = Cursor { at: damage.to, next: damage.to_offset, ..rest };
-    }
-    stretches.push(rest);
-
-    for stretch in stretches.into_iter().filter(|stretch| stretch.at < stretch.end) {
-        let damage = walk_part(path, stretch, &mut |at, header, batch| {
-            each(at, header, batch);
-            io::Result::Ok(true)
-        })?;
-        if let Some(damage) = damage {
-            return Err(damage.in_file(path));
-        }
-    }
-    Ok(damaged.into_iter().map(|damage| damage.from_offset..damage.to_offset).collect())
 }

@@ -7,7 +7,6 @@
 mod fetch;
 mod found;
 mod offsets;
-mod past_damage;
 #[cfg(test)]
 mod tests;
 mod write;
@@ -22,7 +21,6 @@ use chronik_logic_data::fence_report::{FenceState, Missing};
 use tokio::time::sleep;
 
 use self::found::Found;
-pub(crate) use self::past_damage::read_past_damage;
 use super::repair::{check_running, repair_fenced};
 use crate::partition::Partition;
 use crate::partition::replica::{Coordinators, DamagedLog};

@@ -6,7 +6,7 @@ use std::ops::Range;
 use chronik_base_protocol::ids::Offset;
 
 /// The ends of the ranges by their starts. No two ranges touch.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Offsets(BTreeMap<Offset, Offset>);
 
 impl Offsets {

@@ -60,7 +60,7 @@ impl Replicas for Other {
     ) -> Result<RepairAnswer, Box<dyn std::error::Error + Send + Sync>> {
         let batch =
             self.0.lock().unwrap().clone().filter(|_| request.offsets.contains(&1)).unwrap_or_default();
-        let log = SourceLog { end: 2, epoch: None, is_damaged: false, holes: Vec::new() };
+        let log = SourceLog { end: 2, epoch: None, is_damaged: false, holes: Vec::new(), outline: None };
         Ok(RepairAnswer { batches: Blob(batch.into()), cleaned_to: (0, 0), log: Some(log) })
     }
 }
@@ -78,8 +78,13 @@ impl Replicas for Unreadable {
         _: BrokerId,
         _: RepairRequest,
     ) -> Result<RepairAnswer, Box<dyn std::error::Error + Send + Sync>> {
-        let log =
-            SourceLog { end: 9, epoch: Some(LeaderEpoch(i32::MAX)), is_damaged: true, holes: self.0.clone() };
+        let log = SourceLog {
+            end: 9,
+            epoch: Some(LeaderEpoch(i32::MAX)),
+            is_damaged: true,
+            holes: self.0.clone(),
+            outline: None,
+        };
         Ok(RepairAnswer { batches: Blob(Bytes::new()), cleaned_to: (0, 0), log: Some(log) })
     }
 }
@@ -208,7 +213,7 @@ impl Fixture {
 
     /// The offsets that another fenced replica gets when it asks for these.
     fn sent_to_fenced(&self, offsets: std::ops::Range<Offset>) -> Vec<Offset> {
-        let request = RepairRequest { partition: self.id, offsets, is_whole_copy: false, is_fenced: true };
+        let request = RepairRequest { partition: self.id, offsets, is_whole_copy: false, is_search: true };
         let answer = self.storage.runtime.block_on(read_for_repair(self.partition(), request)).unwrap();
         chronik_client::batches(answer.batches.0).map(|batch| batch.unwrap().next_offset - 1).collect()
     }
@@ -323,7 +328,6 @@ fn a_transaction_whose_marker_is_lost_is_decided_by_its_coordinator_or_hidden() 
         (None, &["<later>"]),
     ] {
         let mut fixture = Fixture::new();
-        let small = |key: &str| BatchBuilder::new().record(NOW_MS, Some(key.as_bytes()), None).build();
         fixture.write(transactional(0, "<in doubt>"));
         fixture.write(small("<as if a marker>"));
         fixture.write(small("<later>"));
@@ -399,7 +403,7 @@ fn a_damaged_replica_is_named_unless_it_is_known_to_lack_the_records() {
 fn a_replica_whose_file_is_readable_again_does_not_deny_its_records() {
     let holes = |fixture: &Fixture| {
         let request =
-            RepairRequest { partition: fixture.id, offsets: 2..2, is_whole_copy: false, is_fenced: true };
+            RepairRequest { partition: fixture.id, offsets: 2..2, is_whole_copy: false, is_search: true };
         let answer = fixture.storage.runtime.block_on(read_for_repair(fixture.partition(), request));
         answer.unwrap().log.unwrap().holes
     };
@@ -421,8 +425,10 @@ fn another_fenced_replica_gets_the_batches_past_damage() {
     const LENGTH_AT: usize = 8;
     let in_length: fn(&mut Fixture) = |fixture| fixture.edit_segment(|content| content[LENGTH_AT + 3] ^= 1);
     let in_record: fn(&mut Fixture) = |fixture| fixture.flip_in_segment("<lost>");
-    // Damage before the checkpoint does not fence the source. A damaged length there hides all up to the next index entry.
-    for (damage, is_checkpointed) in [(in_length, false), (in_record, false), (in_record, true)] {
+    // Damage before the checkpoint does not fence the source.
+    for (damage, is_checkpointed) in
+        [(in_length, false), (in_record, false), (in_length, true), (in_record, true)]
+    {
         let mut fixture = Fixture::new();
         for value in ["<lost>", "<second>", "<third>"] {
             fixture.write(large(BatchBuilder::new(), value));
@@ -450,4 +456,88 @@ fn batches_past_damage_are_found_in_the_middle_of_an_indexed_segment() {
     fixture.crash();
 
     assert_eq!(fixture.sent_to_fenced(30..45), Vec::from_iter(31..45));
+}
+
+fn small(key: &str) -> Vec<u8> {
+    BatchBuilder::new().record(NOW_MS, Some(key.as_bytes()), None).build()
+}
+
+/// A large batch at offset 1 is intact in its segment, and its item in the WAL is damaged.
+fn with_a_damaged_item(is_file_listed: bool) -> Fixture {
+    let mut fixture = Fixture::new();
+    fixture.write(small("<first>"));
+    if is_file_listed {
+        fixture.storage.checkpoint(true).unwrap();
+    }
+    fixture.write(large(BatchBuilder::new(), "<large>"));
+    fixture.write(small("<last>"));
+    fixture.flip_in_wal(b"headers_crc");
+    fixture.crash();
+    fixture
+}
+
+#[test]
+fn a_start_does_not_overwrite_an_intact_run_in_an_unlisted_segment() {
+    let mut fixture = with_a_damaged_item(false);
+    fixture.crash();
+    assert_eq!(fixture.rebuild(Ok(None)), None);
+    assert_eq!(fixture.committed(), ["<first>", "<large>", "<last>"]);
+    assert_eq!(fixture.storage.set_aside_values(), Vec::<String>::new());
+}
+
+#[test]
+fn another_replica_gets_an_intact_run_that_is_not_listed() {
+    for is_file_listed in [true, false] {
+        assert_eq!(with_a_damaged_item(is_file_listed).sent_to_fenced(0..3), [0, 1, 2]);
+    }
+}
+
+#[test]
+fn an_accepted_loss_sets_aside_the_intact_batches_that_it_cannot_use() {
+    let mut fixture = Fixture::new();
+    fixture.write(small("<first>"));
+    fixture.storage.checkpoint(true).unwrap();
+
+    // The segment has a batch of which the lost WAL was the only witness.
+    let epoch = fixture.partition().status().epoch_at(0).unwrap();
+    let unlisted = BatchBuilder::new().at(1, epoch).record(NOW_MS, None, Some(b"<unlisted>")).build();
+    let segment = fixture.segment();
+    fixture.storage.restart_after(|data_dir| {
+        fs::write(&segment, [fs::read(&segment).unwrap(), unlisted].concat()).unwrap();
+        let files = fs::read_dir(data_dir.join("../wal")).unwrap().map(|file| file.unwrap().path());
+        for path in files.filter(|path| path.extension().is_some_and(|extension| extension == "wal")) {
+            fs::remove_file(path).unwrap();
+        }
+    });
+    assert!(fixture.rebuild(Ok(None)).unwrap().contains("may lack records from offset 1 on"));
+
+    fixture.accept_loss();
+    assert_eq!(fixture.rebuild(Ok(None)), None);
+    assert_eq!(fixture.committed(), ["<first>"]);
+    assert_eq!(fixture.storage.set_aside_values(), ["<unlisted>"]);
+}
+
+#[test]
+fn an_unusable_directory_takes_only_its_partition_offline_and_loses_nothing() {
+    let mut fixture = Fixture::new();
+    fixture.write(small("<in a segment>"));
+    fixture.storage.checkpoint(true).unwrap();
+    fixture.write(small("<in the WAL>"));
+    let other = fixture.storage.create_topic("other");
+
+    // Root can read any directory, so a file takes its place.
+    let dir = |fixture: &Fixture| fixture.partition().on_disk_for_test().segments.dir().to_path_buf();
+    let hidden = |fixture: &Fixture| dir(fixture).with_extension("hidden");
+    fs::rename(dir(&fixture), hidden(&fixture)).unwrap();
+    fs::write(dir(&fixture), b"").unwrap();
+    fixture.crash();
+
+    assert!(fixture.rebuild(Ok(None)).is_some());
+    assert!(fixture.storage.partition(other).unwrap().is_open());
+    assert_eq!(fixture.partition().segment_writing().oldest_needed(), None, "it does not need the WAL");
+
+    let (dir, hidden) = (dir(&fixture), hidden(&fixture));
+    fixture.storage.restart_after(|_| fs::remove_file(&dir).and_then(|()| fs::rename(hidden, &dir)).unwrap());
+    assert_eq!(fixture.rebuild(Ok(None)), None);
+    assert_eq!(fixture.committed(), ["<in a segment>", "<in the WAL>"]);
 }

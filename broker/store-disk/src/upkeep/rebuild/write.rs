@@ -5,17 +5,18 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use chronik_base_protocol::ids::Offset;
 use chronik_base_protocol::record_batch::{BatchHeader, NO_TIMESTAMP};
-use chronik_logic_data::fence_report::ranges;
 use chronik_logic_data::log::{EpochStart, Hidden, Rebuild};
 use chronik_logic_data::store::checkpoint::SegmentState;
 use tokio::runtime::Handle;
 
-use super::Coordinators;
 use super::found::{Found, Part};
+use super::{Coordinators, check_running};
 use crate::directory::durable;
 use crate::partition::Partition;
 use crate::partition::replica::DamagedLog;
+use crate::upkeep::lacking::Lacking;
 use crate::upkeep::repair::new_files::NewFiles;
 
 /// The rebuild before its first batch. If records are lost, it has the new leader epoch and the answers of the `coordinators`.
@@ -81,6 +82,8 @@ pub fn write(
     found: &Found,
     mut rebuild: Rebuild,
 ) -> io::Result<()> {
+    set_aside_dropped(partition, damaged, found)?;
+
     if let Some(kept) = found.intact_end.filter(|_| !damaged.loss.is_end_unknown) {
         feed(damaged, found, &mut rebuild, &mut |_| Ok(()))?;
         partition.rebuilding().replace_end(damaged, kept, None, rebuild)?;
@@ -122,14 +125,30 @@ pub fn write(
     Ok(())
 }
 
+/// Sets aside the intact batches that the rebuild cannot use, since their files are about to be removed.
+fn set_aside_dropped(partition: &Partition, damaged: &DamagedLog, found: &Found) -> io::Result<()> {
+    let wanted = found.kept.offset.max(damaged.log_start)..Offset::MAX;
+    for part in partition.rebuilding().removed_parts(found.kept)? {
+        let mut lacking = Lacking::default();
+        part.search(&wanted, &damaged.loss.run_starts, &mut |at, header, _| {
+            if header.record_count > 0 && found.lacks(damaged, header) {
+                lacking.add(at, header);
+            }
+            check_running(partition).map(|()| true)
+        })?;
+        lacking.set_aside(partition, &part.path, "rebuilt", "the rebuilt log")?;
+    }
+    Ok(())
+}
+
 fn log_outcome(partition: &Partition, damaged: &DamagedLog, found: &Found, hidden: &[Hidden]) {
     let partition = partition.name();
     let holes: Vec<_> = found.missing.ranges().collect();
-    if !holes.is_empty() {
+    for hole in &holes {
+        let (first, last) = (hole.start, hole.end - 1);
         tracing::warn!(
             partition,
-            "the loss was accepted: the log continues without offsets {}",
-            ranges(&holes)
+            "the loss was accepted: the log continues without offsets {first} to {last}"
         );
     }
     if damaged.loss.is_end_unknown {

@@ -47,7 +47,7 @@ pub async fn run(disk: Arc<Disk>, partitions: Arc<PartitionMap>) {
 }
 
 /// Tries to repair those of the `due` partitions that need it, and takes stock of the remaining damage. Blocks.
-fn repair_due(disk: &Disk, partitions: &PartitionMap, mut due: Vec<Arc<Partition>>) {
+pub(super) fn repair_due(disk: &Disk, partitions: &PartitionMap, mut due: Vec<Arc<Partition>>) {
     let metrics = &disk.metrics.scrub;
     due.retain(|partition| !partition.integrity().is_healthy());
     for partition in &due {

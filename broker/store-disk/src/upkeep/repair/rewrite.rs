@@ -12,7 +12,7 @@ use std::path::PathBuf;
 use std::time::Instant;
 
 use chronik_base_protocol::ids::{Offset, WalPosition};
-use chronik_base_protocol::record_batch::{Batches, Crc};
+use chronik_base_protocol::record_batch::{BatchHeader, Batches, Crc, HEADER_LEN};
 use chronik_logic_data::replication::RepairRequest;
 use chronik_logic_data::scrub::Patch;
 use chronik_logic_data::store::checkpoint::SegmentState;
@@ -26,9 +26,20 @@ use crate::segments::{Cursor, Damaged, UncachedFile, walk_from};
 /// How much a repair takes from its source.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Scope {
+    /// From the committed records of a source that is whole.
     DamagedParts,
+    /// From wherever the source's disk has them, for example in the kept files of a replica that is being resynchronized. Only
+    /// their leader epochs identify the batches then.
+    FoundParts,
     /// Only a replica that is in sync can be the source.
     WholeLog,
+}
+
+/// A damaged part, and where its batches are available.
+struct Available {
+    part: Damaged,
+    source: Source,
+    scope: Scope,
 }
 
 /// One attempt to repair a segment. The caller has the [claim](crate::partition::upkeep::SegmentFiles::claim).
@@ -46,24 +57,13 @@ impl<'a> Rewrite<'a> {
     }
 
     pub fn repair(self, old: &SegmentState, damaged: &[Damaged]) -> io::Result<()> {
-        // A fenced replica cannot learn what is committed. The leader epochs identify its records.
-        if self.partition.is_open()
-            && damaged.iter().any(|part| part.to_offset > self.partition.high_watermark())
-        {
-            return Err(io::Error::other("the damaged records are not known to be committed"));
-        }
-
-        // Nothing is written before each part is known to be available.
-        let find = |part| {
-            self.try_sources(Scope::DamagedParts, |source| self.fetch_part(source, part, &mut |_, _| Ok(())))
-        };
-        let sources = match damaged.iter().map(find).collect::<io::Result<Vec<Source>>>() {
-            Ok(sources) => self.patch(old, damaged, &sources).map(|()| sources)?,
-            // Only compaction explains why no source has the same batches.
-            Err(e) if self.cleaned_to().is_none() => return Err(e),
-            Err(_) => {
-                vec![self.try_sources(Scope::WholeLog, |source| self.replace_all(source, old.end_offset))?]
-            }
+        // A fenced replica cannot learn what is committed.
+        let is_committed = self.partition.is_open()
+            && damaged.iter().all(|part| part.to_offset <= self.partition.high_watermark());
+        let sources = if is_committed {
+            self.repair_committed(old, damaged)?
+        } else {
+            self.patch(old, &self.find_all(old, damaged, &[Scope::FoundParts])?)?
         };
 
         let sources: BTreeSet<String> = sources.iter().map(Source::to_string).collect();
@@ -78,6 +78,83 @@ impl<'a> Rewrite<'a> {
             damage.join("; ")
         );
         Ok(())
+    }
+
+    /// Returns the sources that it has used.
+    fn repair_committed(&self, old: &SegmentState, damaged: &[Damaged]) -> io::Result<Vec<Source>> {
+        match self.find_all(old, damaged, &[Scope::DamagedParts, Scope::FoundParts]) {
+            Ok(available) => self.patch(old, &available),
+            // Only compaction explains why no source has the same batches.
+            Err(e) if self.cleaned_to().is_none() => Err(e),
+            Err(_) => Ok(vec![
+                self.try_sources(Scope::WholeLog, |source| self.replace_all(source, old.end_offset))?,
+            ]),
+        }
+    }
+
+    /// Finds sources for all damaged parts. Nothing is written before they are known to be available.
+    fn find_all(
+        &self,
+        old: &SegmentState,
+        damaged: &[Damaged],
+        scopes: &[Scope],
+    ) -> io::Result<Vec<Available>> {
+        let mut available = Vec::new();
+        for part in damaged {
+            // If no source has the whole part, several may have it together.
+            let mut rest = part.clone();
+            loop {
+                match self.find(old, &rest, scopes) {
+                    Ok(found) => break available.push(found),
+                    Err(e) => {
+                        let found = self.find_beginning(&rest).ok_or(e)?;
+                        rest = Damaged { at: found.part.to, from_offset: found.part.to_offset, ..rest };
+                        available.push(found);
+                    }
+                }
+            }
+        }
+        Ok(available)
+    }
+
+    /// A source for the whole part, in the first of the `scopes` that has one.
+    ///
+    /// # Errors
+    /// Why the first scope has none.
+    fn find(&self, old: &SegmentState, part: &Damaged, scopes: &[Scope]) -> io::Result<Available> {
+        let mut first_error = None;
+        for &scope in scopes {
+            match self
+                .try_sources(scope, |source| self.fetch_part(source, scope, old, part, &mut |_, _| Ok(())))
+            {
+                Ok(source) => return Ok(Available { part: part.clone(), source, scope }),
+                Err(e) => _ = first_error.get_or_insert(e),
+            }
+        }
+        Err(first_error.unwrap_or_else(|| io::Error::other("no source was asked")))
+    }
+
+    /// A source for the first batches of a part. `None` in a compacted log, where only the size of the whole part identifies
+    /// them.
+    fn find_beginning(&self, part: &Damaged) -> Option<Available> {
+        let first = part.from_offset.max(self.partition.log_start());
+        let scope = Scope::FoundParts;
+        let ask = |source: Source| {
+            let mut beginning = Damaged { to: part.at, to_offset: first, ..part.clone() };
+            // The batches before an error count.
+            let _ = self.fetch(source, part.from_offset..part.to_offset, scope, &mut |header, batch| {
+                if header.base_offset > beginning.to_offset {
+                    return Err(io::Error::other("it lacks the next batch"));
+                }
+                beginning.to += batch.len() as u64;
+                beginning.to_offset = header.next_offset();
+                Ok(())
+            });
+            let is_useful =
+                first < beginning.to_offset && beginning.to_offset < part.to_offset && beginning.to < part.to;
+            is_useful.then_some(Available { part: beginning, source, scope })
+        };
+        self.cleaned_to().is_none().then(|| Source::all(self.partition).into_iter().find_map(ask))?
     }
 
     fn path_of(&self, state: &SegmentState) -> PathBuf {
@@ -107,7 +184,8 @@ impl<'a> Rewrite<'a> {
         Err(io::Error::other(reasons.join("; ")))
     }
 
-    /// Fetches and verifies the batches in a range. Returns all offsets up to which the other log was compacted meanwhile.
+    /// Fetches and verifies the batches in a range, which must have the leader epochs of this log. Returns
+    /// all offsets up to which the other log was compacted meanwhile.
     fn fetch(
         &self,
         source: Source,
@@ -125,9 +203,9 @@ impl<'a> Rewrite<'a> {
             }
 
             let is_whole_copy = scope == Scope::WholeLog;
-            let is_fenced = self.partition.status().fenced().is_some();
+            let is_search = scope == Scope::FoundParts;
             let request =
-                RepairRequest { partition: self.partition.id, offsets: rest, is_whole_copy, is_fenced };
+                RepairRequest { partition: self.partition.id, offsets: rest, is_whole_copy, is_search };
             let answer = source.read(self.partition, request)?;
             cleaned_to.extend([answer.cleaned_to.0, answer.cleaned_to.1]);
             let bytes = answer.batches.0;
@@ -141,6 +219,14 @@ impl<'a> Rewrite<'a> {
                 if header.base_offset < next || header.next_offset() > offsets.end {
                     return Err(io::Error::other(format!("unexpected offset {}", header.base_offset)));
                 }
+                // Logs may differ after an unclean election, and no checksum covers the epoch.
+                let epoch = self.partition.status().epoch_at(header.last_offset());
+                if epoch.is_some_and(|epoch| epoch != header.leader_epoch) {
+                    let offset = header.base_offset;
+                    return Err(io::Error::other(format!(
+                        "its batch at offset {offset} has a different leader epoch"
+                    )));
+                }
                 next = header.next_offset();
                 each(&header, &bytes.slice(range))?;
             }
@@ -148,42 +234,57 @@ impl<'a> Rewrite<'a> {
     }
 
     /// Fetches a damaged part. Fails at the end unless the source has the same batches that this replica had.
-    fn fetch_part(&self, source: Source, part: &Damaged, each: EachBatch<'_>) -> io::Result<()> {
+    fn fetch_part(
+        &self,
+        source: Source,
+        scope: Scope,
+        old: &SegmentState,
+        part: &Damaged,
+        each: EachBatch<'_>,
+    ) -> io::Result<()> {
         let kept = part.from_offset.max(self.partition.log_start())..part.to_offset;
         let mut patch = Patch::new(kept, part.to - part.at);
-        self.fetch(source, part.from_offset..part.to_offset, Scope::DamagedParts, &mut |header, batch| {
-            // Logs may differ after an unclean election, and no checksum covers the epoch.
-            let epoch = self.partition.status().epoch_at(header.last_offset());
-            if epoch.is_some_and(|epoch| epoch != header.leader_epoch) {
-                return Err(io::Error::other(format!(
-                    "its batch at offset {} has a different leader epoch",
-                    header.base_offset
-                )));
-            }
+        let mut base_offsets = Vec::new();
+        self.fetch(source, part.from_offset..part.to_offset, scope, &mut |header, batch| {
+            base_offsets.push(header.base_offset);
             patch.add(header.base_offset..header.next_offset(), header.record_count, batch.len());
             each(header, batch)
         })?;
-        if patch.fits(self.cleaned_to()) {
+
+        // A search skips damage, so a gap in its batches need not be one of compaction. A fenced log has no better source.
+        let has_only_true_gaps = scope != Scope::FoundParts
+            || patch.is_complete()
+            || !self.partition.is_open()
+            || self.base_offset_at(old, part.at).is_some_and(|offset| base_offsets == [offset]);
+        if has_only_true_gaps && patch.fits(self.cleaned_to()) {
             Ok(())
         } else {
             Err(io::Error::other("its batches in the damaged range differ from this replica's"))
         }
     }
 
-    /// Replaces a segment by its intact parts, and the others from their `sources`.
-    fn patch(&self, old: &SegmentState, damaged: &[Damaged], sources: &[Source]) -> io::Result<()> {
+    /// The offset of the damaged batch at a position, if its header is still readable.
+    fn base_offset_at(&self, old: &SegmentState, at: u64) -> Option<Offset> {
+        let header =
+            UncachedFile::open(&self.path_of(old)).and_then(|file| file.read(at, HEADER_LEN)).ok()?;
+        BatchHeader::parse(&header).ok().map(|header| header.base_offset)
+    }
+
+    /// Replaces a segment by its intact parts, and the others from their sources, which it returns.
+    fn patch(&self, old: &SegmentState, available: &[Available]) -> io::Result<Vec<Source>> {
         let mut files = NewFiles::of(self.partition);
         let new = files.write(old, |each| {
             let mut rest = Cursor::of(old);
-            for (part, source) in damaged.iter().zip(sources) {
+            for Available { part, source, scope } in available {
                 self.read_intact(old, Cursor { end: part.at, ..rest }, each)?;
-                self.fetch_part(*source, part, each)?;
+                self.fetch_part(*source, *scope, old, part, each)?;
                 rest.at = part.to;
                 rest.next = part.to_offset;
             }
             self.read_intact(old, rest, each)
         })?;
-        self.replace(files, std::slice::from_ref(old), &[new], None)
+        self.replace(files, std::slice::from_ref(old), &[new], None)?;
+        Ok(available.iter().map(|found| found.source).collect())
     }
 
     fn read_intact(&self, old: &SegmentState, range: Cursor, each: EachBatch<'_>) -> io::Result<()> {

@@ -11,7 +11,6 @@ use chronik_logic_data::simulated_bug;
 use super::read_back::ReadBack;
 use super::writing::{SegmentWrite, UnreadableWal};
 use crate::partition::Partition;
-use crate::partition::replica::DivergentRecords;
 use crate::partition::upkeep::{Remedy, WriteFailure};
 use crate::wal::files::is_disk_full;
 
@@ -120,7 +119,7 @@ fn free_wal_of(partition: &Partition, cause: &io::Error) {
 /// Starts a resynchronization. The replica is served until the controller has elected another leader.
 fn resynchronize(partition: &Partition, cause: &io::Error) {
     let is_pending = partition.status().is_incomplete();
-    if !is_pending && partition.withdrawing().resynchronize(DivergentRecords::SetAside).is_ok() {
+    if !is_pending && partition.withdrawing().resynchronize().is_ok() {
         tracing::error!(
             partition = partition.name(),
             "resynchronizing this replica from another one, because it cannot write its segments: {cause}"
