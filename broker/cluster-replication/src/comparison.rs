@@ -19,6 +19,7 @@ use futures::future::join_all;
 use tokio::time::{Instant, sleep};
 
 use super::Replication;
+use super::continuation::Continuation;
 
 const RETRY: Duration = Duration::from_millis(100);
 const ANSWER_LIMIT: Duration = Duration::from_secs(2);
@@ -34,6 +35,8 @@ type Waiting<'a> = (TopicIdPartition, &'a PartitionImage);
 struct Waits {
     /// When each partition first had enough reports for an election, in its leader epoch.
     began: BTreeMap<(TopicIdPartition, LeaderEpoch), Instant>,
+    /// The damaged replicas from which this broker has tried to copy, in each of these waits.
+    copied: BTreeSet<(TopicIdPartition, LeaderEpoch, BrokerId)>,
     /// The brokers that the log has named as awaited.
     logged: BTreeSet<BrokerId>,
 }
@@ -50,6 +53,21 @@ impl Waits {
     fn is_for_stopped_broker(&self, image: &MetadataImage, waiting @ (_, partition): Waiting<'_>) -> bool {
         self.is_running(image, waiting)
             && awaited_replicas(image, partition, &[]).iter().any(|id| !is_active(image, *id))
+    }
+
+    /// A damaged log that continues the `longest` intact one, unless this broker has copied from it already.
+    fn next_continuation(
+        &self,
+        (id, partition): Waiting<'_>,
+        longest: BrokerId,
+        reports: &[LogReport],
+    ) -> Option<Continuation> {
+        let leader_epoch = partition.leader_epoch;
+        let intact = reports.iter().find(|report| report.broker_id == longest && !report.is_damaged)?;
+        let is_untried = |report: &&LogReport| !self.copied.contains(&(id, leader_epoch, report.broker_id));
+        let source =
+            reports.iter().filter(is_untried).find(|report| report.is_damaged && report.continues(intact))?;
+        Some(Continuation { partition: id, leader_epoch, from: intact.end, source: source.clone() })
     }
 
     /// Begins the wait of a partition for the `missing` replicas, unless it has begun already.
@@ -96,6 +114,7 @@ pub async fn run(replication: Arc<Replication>) {
                 replication.logs.get(*id).is_some_and(|partition| partition.comparison().awaits_comparison())
             });
             waits.began.retain(|(id, _), _| ids.contains(id));
+            waits.copied.retain(|(id, ..)| ids.contains(id));
         }
     }
 }
@@ -173,11 +192,12 @@ impl Replication {
         reports
     }
 
-    /// Asks for the election of the longest log, in each of these partitions for which the reports show one.
+    /// Takes the next step towards an election, in each of these partitions for which the reports show a longest log.
     async fn compare(&self, image: &MetadataImage, partitions: &[Waiting<'_>], waits: &mut Waits) {
         let mut reports = self.collect_reports(image, partitions).await;
 
         let mut comparisons = Vec::new();
+        let mut continuations = Vec::new();
         let mut absent = BTreeSet::new();
         for &waiting @ (id, partition) in partitions {
             let reports = reports.remove(&id).unwrap_or_default();
@@ -185,11 +205,17 @@ impl Replication {
             let Some(Longest { broker_id, must_start_at }) = longest_log(partition, &reports) else {
                 continue;
             };
+            let is_mine = broker_id == self.logs.queues.me;
 
             let missing = awaited_replicas(image, partition, &reports);
-            if !missing.is_empty() {
+            let continuation = waits.next_continuation(waiting, broker_id, &reports);
+            if !missing.is_empty() || continuation.is_some() {
                 waits.begin(image, waiting, &missing);
                 if waits.is_running(image, waiting) {
+                    // Only the broker that copies knows when it is done, so the others leave the election to it.
+                    continuations.extend(
+                        continuation.filter(|_| is_mine && missing.is_empty()).map(|it| (waiting, it)),
+                    );
                     continue;
                 }
                 absent.extend(missing);
@@ -199,15 +225,24 @@ impl Replication {
                 None => comparisons.push(Comparison { partition: id, leader_epoch, reports }),
                 // The longest log has missed a deletion of records. Its own broker applies that before the next attempt.
                 Some(log_start) => {
-                    if broker_id == self.logs.queues.me
-                        && let Some(log) = self.logs.get(id)
-                    {
+                    if let Some(log) = self.logs.get(id).filter(|_| is_mine) {
                         log.comparison().catch_up_on_deletion(leader_epoch, log_start);
                     }
                 }
             }
         }
         self.elect(&comparisons, absent).await;
+
+        for (waiting, continuation) in continuations {
+            waits.copied.insert((
+                continuation.partition,
+                continuation.leader_epoch,
+                continuation.source.broker_id,
+            ));
+            if waits.is_running(image, waiting) {
+                self.copy_continuation(&continuation).await;
+            }
+        }
     }
 
     /// Sends the comparisons to the controller. The `absent` brokers have not reported in time for some of them.

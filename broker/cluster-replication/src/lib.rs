@@ -26,6 +26,7 @@
 
 mod catching_up;
 mod comparison;
+mod continuation;
 mod error;
 mod follower;
 mod isr;

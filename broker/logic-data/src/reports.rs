@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use chronik_base_protocol::ids::{
     BrokerEpoch, BrokerId, LeaderEpoch, Offset, PartitionEpoch, TopicId, TopicIdPartition,
 };
+use chronik_base_protocol::record_batch::{Batches, Crc};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -111,6 +112,25 @@ impl LogReport {
     /// Whether the other log is a prefix of this log.
     pub fn contains(&self, other: &LogReport) -> bool {
         self.has_up_to(other.end, other)
+    }
+
+    /// Whether this log has the other log's last record, and further records after it.
+    pub fn continues(&self, other: &LogReport) -> bool {
+        other.end < self.end && self.epoch_before(other.end) == other.epoch_before(other.end)
+    }
+
+    /// The length of the first `batches` that are this log's records from the offset `from` on, without a gap. No checksum covers a
+    /// batch's offset and epoch, so they must agree with this report.
+    pub fn matching_bytes(&self, batches: &[u8], from: Offset) -> usize {
+        let (mut next, mut bytes) = (from, 0);
+        for (header, range) in Batches::new(batches, Crc::Check).map_while(Result::ok) {
+            let has_epoch = self.epoch_before(next + 1) == Some(header.leader_epoch);
+            if header.base_offset != next || header.next_offset() > self.end || !has_epoch {
+                break;
+            }
+            (next, bytes) = (header.next_offset(), range.end);
+        }
+        bytes
     }
 
     /// Whether this log has all records that the other replica knows to be committed.

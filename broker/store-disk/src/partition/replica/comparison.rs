@@ -2,6 +2,8 @@
 
 use std::sync::atomic::Ordering;
 
+use bytes::Bytes;
+use chronik_base_clock::now_ms;
 use chronik_base_protocol::ids::{BrokerEpoch, LeaderEpoch, Offset};
 use chronik_logic_data::feature_level::COMPARISON_LEVEL;
 use chronik_logic_data::log::Closed;
@@ -9,6 +11,7 @@ use chronik_logic_data::metadata::image::NO_LEADER;
 use chronik_logic_data::reports::LogReport;
 
 use super::{Assignment, answer, is_flushed};
+use crate::partition::append::Source;
 use crate::partition::{Partition, State};
 
 /// Whether the log stays as it is until there is a leader, and is complete and flushed.
@@ -45,6 +48,29 @@ impl Comparison<'_> {
             return Some(LogReport { is_damaged, ..report() });
         }
         is_final(assignment, &state, epoch).then(report)
+    }
+
+    /// Appends batches that continue this log, which was compared in `epoch`, and waits until they are flushed. Returns the new
+    /// end of the log, or `None` if it cannot take them.
+    pub async fn append_continuation(self, epoch: LeaderEpoch, batches: Bytes) -> Option<Offset> {
+        if !self.partition.disk.space.admits(batches.len() as u64) {
+            return None;
+        }
+        let end = {
+            let assignment = self.partition.assignment();
+            let mut state = self.partition.state();
+            if !is_final(assignment.as_ref()?, &state, epoch) {
+                return None;
+            }
+            let entries = state.replicate(&batches, now_ms()).ok()?;
+            self.partition.appender().submit_all(&batches, &entries, Source::CatchUp);
+            state.log.log_end()
+        };
+
+        if let Some(flushed) = self.partition.follower().until_flushed() {
+            flushed.await.ok()?;
+        }
+        Some(end)
     }
 
     /// Advances the log start offset to that of the replicas that were compared in `epoch`. They knew the deletion to
