@@ -8,10 +8,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use chronik_server_kafka::broker::Broker;
+use chronik_store_disk::partition::replica::SET_ASIDE_DIR;
 use tokio::time::{sleep, timeout};
 
-/// Below the data directory. It has a directory for each time that records were set aside.
-const DIRECTORY: &str = "set-aside";
 const COUNT_EVERY: Duration = Duration::from_secs(2);
 /// Between two counts lies at least this multiple of the time that one takes, within [`PAUSES`].
 const PAUSE_FACTOR: u32 = 50;
@@ -33,10 +32,10 @@ pub(super) async fn watch(broker: Arc<Broker>) {
 
 /// Counts once. After an error, the last count stays.
 pub(super) async fn update_count(broker: &Broker) {
-    let dir = broker.config.data_dir.join(DIRECTORY);
+    let dir = broker.config.data_dir.join(SET_ASIDE_DIR);
     match tokio::task::spawn_blocking(move || count_files(&dir)).await {
         Ok(Ok(files)) => _ = broker.metrics.set_aside_files.set(files as i64),
-        Ok(Err(e)) => tracing::debug!("cannot count the files in {DIRECTORY}/: {e}"),
+        Ok(Err(e)) => tracing::debug!("cannot count the files in {SET_ASIDE_DIR}/: {e}"),
         // The broker is stopping.
         Err(_) => {}
     }

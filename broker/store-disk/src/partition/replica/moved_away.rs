@@ -1,16 +1,16 @@
-//! A replica that has moved to another broker is removed here. After an unclean election, it may have records that no
-//! other replica has, and no leader compares logs with it any more. So all its records are
+//! A replica that has moved to another broker is removed here. After an unclean election, or a comparison of logs that it has
+//! missed, it may have records that no other replica has, and no leader compares logs with it any more. So those records are
 //! [set aside](super::set_aside) first.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
-use chronik_base_protocol::ids::{LeaderEpoch, Offset, WalPosition};
+use chronik_base_protocol::ids::{BrokerId, LeaderEpoch, Offset, WalPosition};
 use chronik_logic_data::metadata::PartitionImage;
 use chronik_logic_data::simulated_bug;
 use chronik_logic_data::wal::format::EntryKind;
 
-use super::set_aside::{RETRY_AFTER, may_have_lost_records, save_whole};
+use super::set_aside::{RETRY_AFTER, save_from};
 use super::{Assignment, ReplicaQueues, not_leader, notify};
 use crate::partition::Partition;
 
@@ -32,7 +32,7 @@ impl Removal<'_> {
     /// Removes this replica, because the partition is no longer assigned to this broker.
     pub(crate) fn moved_away(self, queues: &Arc<ReplicaQueues>, image: &PartitionImage) {
         simulated_bug!(MoveDeletesLostRecords => return self.discard(&mut self.partition.assignment(), image.leader_epoch));
-        if self.may_have_lost_records(image) {
+        if self.first_doubtful_offset(queues.me, image).is_some() {
             self.partition.replication().apply_assignment(queues, image, 0);
             queues.set_aside.add(self.partition.id);
         } else {
@@ -40,20 +40,26 @@ impl Removal<'_> {
         }
     }
 
-    fn may_have_lost_records(self, image: &PartitionImage) -> bool {
+    /// The offset from which the other replicas may lack the records of this one, which is on broker `me`.
+    fn first_doubtful_offset(self, me: BrokerId, image: &PartitionImage) -> Option<Offset> {
         let matched_in = self.partition.assignment().as_ref().and_then(|assignment| assignment.matched_in);
-        may_have_lost_records(&self.partition.state().log, matched_in, image)
+        let log = &self.partition.state().log;
+
+        let has_missed_unclean_election = matched_in.max(log.last_epoch()) < image.unclean_epoch;
+        let first = if has_missed_unclean_election { 0 } else { *image.crashes.uncompared.get(&me)? };
+        Some(first.max(log.log_start())).filter(|first| *first < log.log_end() && !log.awaits_replacement())
     }
 
-    /// Saves all records of a replica that has moved away, and then removes it.
-    pub(super) async fn set_aside_moved(self, image: &PartitionImage) {
+    /// Saves the doubtful records of the replica on broker `me`, which has moved away, and then removes it.
+    pub(super) async fn set_aside_moved(self, me: BrokerId, image: &PartitionImage) {
         let content_before = self.content();
         let unclean_epoch_before = image.unclean_epoch;
-        let saved = if self.may_have_lost_records(image) {
+        let saved = match self.first_doubtful_offset(me, image) {
             // The partition epoch keeps a later move from overwriting the file.
-            Some(save_whole(self.partition, &format!("moved-{}", image.partition_epoch)).await)
-        } else {
-            None
+            Some(from) => {
+                Some(save_from(self.partition, from, &format!("moved-{}", image.partition_epoch)).await)
+            }
+            None => None,
         };
 
         // Meanwhile the replica may have been reassigned to this broker. Then its log was compared with a leader's, or is
@@ -70,15 +76,15 @@ impl Removal<'_> {
             Some(Err(e)) => {
                 tracing::error!(
                     partition = self.partition.name(),
-                    "cannot set aside the records of a replica that was reassigned to another broker after an unclean \
-                     election: {e}. Keeping its log, and retrying"
+                    "cannot set aside the records of a replica that was reassigned to another broker, although the \
+                     other replicas may lack them: {e}. Keeping its log, and retrying"
                 );
                 return queues.set_aside.add_after(self.partition.id, RETRY_AFTER);
             }
             Some(Ok(path)) => tracing::warn!(
                 partition = self.partition.name(),
-                "this replica was reassigned to another broker after an unclean election, and may have records that the other \
-                 replicas lack. All its records are saved in {}",
+                "this replica was reassigned to another broker, and may have records that the other replicas lack since an \
+                 unclean election or a crash. They are saved in {}",
                 path.display()
             ),
         }

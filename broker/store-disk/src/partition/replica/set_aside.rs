@@ -9,9 +9,8 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use chronik_base_protocol::ids::{LeaderEpoch, Offset};
+use chronik_base_protocol::ids::{BrokerId, LeaderEpoch, Offset};
 use chronik_logic_data::flow::pacing::Pressure;
-use chronik_logic_data::log::PartitionLog;
 use chronik_logic_data::metadata::PartitionImage;
 use tokio::task::spawn_blocking;
 
@@ -20,8 +19,8 @@ use crate::partition::Partition;
 use crate::partition::disk::free_space;
 use crate::wal::files::sync_dir;
 
-/// The directory for these files, below the data directory.
-const DIRECTORY: &str = "set-aside";
+/// The directory for these files, below the data directory. It has a directory for each time that records were set aside.
+pub const SET_ASIDE_DIR: &str = "set-aside";
 /// A topic's name is cut to this length, so that it fits into a directory name with partition, topic id and label.
 const TOPIC_CHARS_MAX: usize = 170;
 const FLUSH_POLL: Duration = Duration::from_millis(50);
@@ -37,7 +36,7 @@ pub(super) struct Divergence {
 
 /// Why records are to be set aside.
 enum Pending {
-    Moved(PartitionImage),
+    Moved(BrokerId, Box<PartitionImage>),
     Divergent(Divergence),
 }
 
@@ -49,27 +48,19 @@ struct Survey {
     is_damaged: bool,
 }
 
-/// Whether this log has records, and was not compared with a leader's since the last unclean election.
-pub(super) fn may_have_lost_records(
-    log: &PartitionLog,
-    matched_in: Option<LeaderEpoch>,
-    image: &PartitionImage,
-) -> bool {
-    let has_records = log.log_start() < log.log_end() && !log.awaits_replacement();
-    has_records && matched_in.max(log.last_epoch()) < image.unclean_epoch
-}
-
 /// Saves the records that the leader lacks, if this replica has found any, and lets it follow again. Until they are saved, it
 /// keeps them and does not follow.
 pub async fn set_aside_pending(partition: &Partition) {
     let pending = match partition.assignment().as_ref() {
-        Some(assignment) if assignment.has_moved_away() => Some(Pending::Moved(assignment.image.clone())),
+        Some(assignment) if assignment.has_moved_away() => {
+            Some(Pending::Moved(assignment.queues.me, Box::new(assignment.image.clone())))
+        }
         Some(assignment) => assignment.to_set_aside.map(Pending::Divergent),
         None => None,
     };
 
     match pending {
-        Some(Pending::Moved(image)) => partition.removal().set_aside_moved(&image).await,
+        Some(Pending::Moved(me, image)) => partition.removal().set_aside_moved(me, &image).await,
         Some(Pending::Divergent(found)) => set_aside_divergent(partition, found).await,
         None => {}
     }
@@ -142,10 +133,13 @@ async fn save(partition: &Partition, found: Divergence) -> io::Result<Option<Pat
     store(partition, found.end..end, survey.bytes, &format!("epoch-{}", found.epoch)).await.map(Some)
 }
 
-pub(super) async fn save_whole(partition: &Partition, label: &str) -> io::Result<PathBuf> {
+/// Saves the records from the offset `from` on, or from the start of the log if that is later.
+pub(super) async fn save_from(partition: &Partition, from: Offset, label: &str) -> io::Result<PathBuf> {
     let end = flushed_end(partition).await;
-    let from = partition.log_start();
-    store(partition, from..end, partition.size_bytes(), label).await
+    let start = partition.log_start();
+    let bytes =
+        if from <= start { partition.size_bytes() } else { survey_of(partition, from, end).await?.bytes };
+    store(partition, from.max(start)..end, bytes, label).await
 }
 
 async fn flushed_end(partition: &Partition) -> Offset {
@@ -195,7 +189,7 @@ pub(crate) fn write_set_aside(
         return Err(io::Error::other(format!("not enough free disk space to set aside {bytes} bytes")));
     }
 
-    let path = unused_path(&partition.disk.data_dir.join(DIRECTORY), &dir_name(partition, label), from)?;
+    let path = unused_path(&partition.disk.data_dir.join(SET_ASIDE_DIR), &dir_name(partition, label), from)?;
 
     // The file gets its name only when it is complete.
     let unfinished = path.with_extension("tmp");
@@ -236,7 +230,7 @@ pub(in crate::partition) fn set_aside_damaged(
     }
 
     // A segment with several damaged parts is kept once.
-    let dir = partition.disk.data_dir.join(DIRECTORY).join(dir_name(partition, "damaged"));
+    let dir = partition.disk.data_dir.join(SET_ASIDE_DIR).join(dir_name(partition, "damaged"));
     let path = dir.join(format!("{:020}.log", segment.base_offset));
     fs::create_dir_all(&dir)?;
     if !path.try_exists()? && fs::hard_link(&source, &path).is_err() {

@@ -12,7 +12,7 @@ use chronik_base_protocol::record_batch::EndMarker;
 use chronik_logic_data::log::StartState;
 use chronik_logic_data::wal::format::EntryKind;
 
-use super::set_aside::save_whole;
+use super::set_aside::save_from;
 use super::{Assignment, answer};
 use crate::flow::fair_queue::Size;
 use crate::partition::append::Source;
@@ -53,7 +53,7 @@ impl Takeover<'_> {
             (format!("epoch-{}", log.epoch()), log.log_start() < log.log_end() && !is_prefix)
         };
         if is_divergent {
-            let path = save_whole(self.partition, &label).await?;
+            let path = save_from(self.partition, 0, &label).await?;
             tracing::warn!(
                 partition = self.partition.name(),
                 "this replica's log diverges from the tier, and will be replaced. All its records are saved in {}",

@@ -335,7 +335,7 @@ fn a_replica_that_has_missed_the_comparison_sets_aside_what_it_cuts() {
 #[test]
 fn a_file_that_was_set_aside_is_not_replaced() {
     let (storage, partition, _) = damaged_after_unclean_election();
-    (0..2).for_each(|_| _ = storage.runtime.block_on(set_aside::save_whole(&partition, "same")).unwrap());
+    (0..2).for_each(|_| _ = storage.runtime.block_on(set_aside::save_from(&partition, 0, "same")).unwrap());
     assert_eq!(storage.set_aside_values().concat(), "acdeacde");
 }
 
@@ -352,6 +352,23 @@ fn a_damaged_replica_that_moves_away_is_kept_until_its_intact_records_are_saved(
         storage.checkpoint(false).unwrap();
         assert_eq!(partition.state().log.log_end(), log_end);
         assert_eq!(storage.set_aside_values().concat(), saved);
+    }
+}
+
+#[test]
+fn a_replica_that_has_missed_the_comparison_and_moves_away_saves_what_follows_the_elected_log() {
+    for (elected_end, saved) in [(3, "de"), (5, "")] {
+        let (mut storage, partition, image) = damaged_after_unclean_election();
+        let mut image = PartitionImage { replicas: vec![LEADER], unclean_epoch: None, ..image };
+        image.crashes.note_uncompared([BrokerId(1)], elected_end);
+        partition.removal().moved_away(&Arc::new(ReplicaQueues::new(BrokerId(1))), &image);
+        storage.runtime.block_on(set_aside_pending(&partition));
+        storage.settle();
+        storage.checkpoint(false).unwrap();
+        assert_eq!(
+            (partition.state().log.log_end(), set_aside_values(&partition).concat()),
+            (0, saved.to_owned())
+        );
     }
 }
 
