@@ -19,8 +19,14 @@ const RARE: [Bug; 9] = [
 ];
 
 /// These show in the rounds of [`crate::damage`], which take only seconds.
-const OF_DAMAGE: [Bug; 3] =
-    [Bug::RestartedBrokersLeaveAlone, Bug::StateNotRebuilt, Bug::ReplayedRunsDiscarded];
+const OF_DAMAGE: [Bug; 6] = [
+    Bug::RestartedBrokersLeaveAlone,
+    Bug::StateNotRebuilt,
+    Bug::ReplayedRunsDiscarded,
+    Bug::ShortLogLeads,
+    Bug::DamageLosesWholeGroup,
+    Bug::DamagedFollowerDeletesLog,
+];
 
 /// Each loop of flow control, and the [load](crate::loads) that breaks a promise without it.
 const LOOPS: [(Bug, &str); 10] = [

@@ -9,7 +9,7 @@ use kafka_protocol::messages::{BrokerId, TransactionalId};
 
 use super::producer::{BY_ID, Batch, new_producer};
 use super::transactor::Transactor;
-use super::{Route, admin, consumer, profiles, text};
+use super::{Route, admin, consumer, profiles, set_aside, text};
 use crate::oracle::{Outcome, Partition, RecordId, Topic, TransactionId};
 use crate::os::{HostId, now};
 use crate::random::{number, one_in, pause, pick};
@@ -25,9 +25,19 @@ const BYPASS_BYTES: [&str; 4] = ["1", "100", "100", "1000000"];
 pub struct Expected {
     /// The acknowledged records below this offset are in the log.
     pub kept_below: i64,
+    /// The acknowledged records with these offsets are in the log, or are set aside.
+    pub intact_offsets: BTreeSet<i64>,
     /// Markers may have been given up, so committed records may be hidden unless their coordinator vouches for them.
     pub may_hide: bool,
     pub are_coordinators_intact: bool,
+}
+
+/// The topic and the clients of a round.
+#[derive(Clone, Copy)]
+pub struct Shape {
+    /// At most as many as there are brokers.
+    pub replicas: usize,
+    pub has_transactions: bool,
 }
 
 /// An idempotent producer and some transactional ones, which take turns.
@@ -41,6 +51,8 @@ pub struct Load<'a> {
     producer: Producer,
     sequence: i32,
     last_batch: Option<Batch>,
+    /// The records that were acknowledged before the accident, with their offsets.
+    before_accident: BTreeMap<RecordId, i64>,
     applications: Vec<Application<'a>>,
 }
 
@@ -56,7 +68,7 @@ struct Application<'a> {
 
 impl<'a> Load<'a> {
     /// Creates the topic.
-    pub async fn begin(run: &'a Run) -> Load<'a> {
+    pub async fn begin(run: &'a Run, shape: Shape) -> Load<'a> {
         let mut route = Route::new(run);
         super::create_coordinators_topics(&mut route).await;
         profiles::set_for_brokers(&mut route, "chronik.wal.bypass", "always").await;
@@ -66,13 +78,13 @@ impl<'a> Load<'a> {
         let mut replicas: Vec<HostId> = run.cluster.brokers().collect();
         let first = number(0..=replicas.len() as u64 - 1);
         replicas.rotate_left(first as usize);
-        replicas.truncate(pick([1, 2, 2, 3, 3]).unwrap_or(1));
+        replicas.truncate(shape.replicas);
         let min_in_sync = number(1..=replicas.len().min(2) as u64) as usize;
         let topic_id = create_topic(run, &mut route, &replicas, min_in_sync).await;
         run.cluster.wait_until_well().await;
 
         let mut applications = Vec::new();
-        for may_abort in [false, true, true] {
+        for may_abort in [false, true, true].into_iter().filter(|_| shape.has_transactions) {
             let id = TransactionalId(text(&format!("damaged-{}", now().as_nanos())));
             let transactor = Transactor::begin(run, id).await.through_outages();
             let transactions = Vec::new();
@@ -94,6 +106,7 @@ impl<'a> Load<'a> {
             route,
             sequence: 0,
             last_batch: None,
+            before_accident: BTreeMap::new(),
             applications,
         }
     }
@@ -115,11 +128,41 @@ impl<'a> Load<'a> {
             }
             pause(0..=10).await;
         }
+        if one_in(2) {
+            self.write_together().await;
+        }
+    }
+
+    /// Lets several new producers send batches at the same time, so that these share groups of the WAL.
+    pub async fn write_together(&self) {
+        let mut route = Route::new(self.run);
+        let mut producers = [self.producer; 4];
+        for producer in &mut producers {
+            *producer = new_producer(&mut route).await;
+        }
+        let [a, b, c, d] = producers.map(|producer| async move {
+            let (mut route, mut sequence) = (Route::new(self.run), 0);
+            for _ in 0..2 {
+                Batch::new(self.run, PARTITION, producer, &mut sequence, None)
+                    .send(self.run, &mut route, BY_ID)
+                    .await;
+            }
+        });
+        tokio::join!(a, b, c, d);
+    }
+
+    pub async fn set_election_wait(&mut self, ms: u64) {
+        profiles::set_for_brokers(&mut self.route, "chronik.election.wait.ms", &ms.to_string()).await;
+    }
+
+    /// Only the records that have been acknowledged so far may be lost, and their offsets used again.
+    pub fn note_accident(&mut self) {
+        self.before_accident = std::mem::take(&mut self.run.records.borrow_mut().damaged);
     }
 
     /// Continues after the damage, checks all replicas, and deletes the topic.
     pub async fn finish(mut self, expected: Expected) {
-        let mut required = std::mem::take(&mut self.run.records.borrow_mut().damaged);
+        let mut required = self.before_accident.clone();
         required.retain(|_, offset| *offset < expected.kept_below);
         if let Some(retry) = &self.last_batch {
             retry.send(self.run, &mut self.route, BY_ID).await;
@@ -144,6 +187,7 @@ impl<'a> Load<'a> {
             );
         }
         self.check(&reads[0].records, &required, &expected).await;
+        self.check_intact_records(&expected).await;
         admin::delete_topic(&mut self.route, self.partition.topic_id.0).await;
     }
 
@@ -171,6 +215,19 @@ impl<'a> Load<'a> {
                 "{PARTITION} hides the committed record {id} at {offset}: {expected:?}"
             );
         }
+    }
+
+    /// Checks that each acknowledged record that was intact on some disk is in the log, or comes to be set aside.
+    async fn check_intact_records(&self, expected: &Expected) {
+        let mut removed = BTreeSet::new();
+        let is_doubtful =
+            |offset: i64| offset >= expected.kept_below && expected.intact_offsets.contains(&offset);
+        for (id, offset) in self.before_accident.iter().filter(|(_, offset)| is_doubtful(**offset)) {
+            if consumer::stored_at(self.run, PARTITION, *offset).await != Some(*id) {
+                removed.insert(*id);
+            }
+        }
+        set_aside::wait_until_saved(self.run, PARTITION, removed).await;
     }
 
     /// A coordinator vouches only for a producer that has aborted nothing.

@@ -1,4 +1,4 @@
-//! Looks for the records that unclean elections have removed, as an administrator would.
+//! Looks for the records that brokers have set aside, as an administrator would.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -9,7 +9,7 @@ use tokio::time::sleep;
 
 use super::consumer::id_of;
 use crate::cluster::DATA_DIR;
-use crate::oracle::{Read, RecordId};
+use crate::oracle::{Partition, Read, RecordId, Topic};
 use crate::os::{HostId, now, world};
 use crate::report::ensure;
 use crate::run::{PATIENCE, Run};
@@ -31,12 +31,20 @@ pub async fn check_set_aside(run: &Run, log: &Read) {
     if run.mix.destroys_data() {
         return;
     }
+    let mut removed = run.records.borrow().unclean.clone();
+    for id in log.records.values() {
+        removed.remove(id);
+    }
+    wait_until_saved(run, Partition(Topic::Unclean, 0), removed).await;
+}
+
+/// Fails unless some broker sets aside each of these records in time.
+pub async fn wait_until_saved(run: &Run, partition: Partition, records: BTreeSet<RecordId>) {
     let deadline = now() + PATIENCE;
     loop {
-        let saved = run.cluster.brokers().flat_map(saved_by);
-        let found: BTreeSet<RecordId> = saved.chain(log.records.values().copied()).collect();
-        let Some(lost) = run.records.borrow().unclean.difference(&found).next().copied() else { return };
-        ensure!(now() < deadline, "no loss", "record {lost} of the unclean topic is not set aside");
+        let saved: BTreeSet<RecordId> = run.cluster.brokers().flat_map(saved_by).collect();
+        let Some(lost) = records.difference(&saved).next() else { return };
+        ensure!(now() < deadline, "no loss", "record {lost} of {partition} is neither served nor set aside");
         sleep(Duration::from_secs(1)).await;
     }
 }

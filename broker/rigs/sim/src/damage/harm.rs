@@ -1,4 +1,5 @@
-//! Damages what a stopped broker has written to a partition since its last checkpoint. A start reads all of that.
+//! Damages what a stopped broker has written to a partition since its last checkpoint. A start reads all of that, and detects all
+//! damage except a zeroed end of the WAL.
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -21,11 +22,13 @@ const FRAME_BYTES: u64 = 17;
 pub enum Harm {
     /// The records at these offsets may be gone. The WAL still has their items.
     WithItem(Range<i64>),
-    /// A whole group of the WAL is gone.
-    WithoutItem,
-    /// A segment's copy of records that are intact in the WAL.
+    /// A whole group of the WAL is gone, with the records at these offsets.
+    WithoutItem(Range<i64>),
+    /// The end of the WAL is gone, with the records from this offset on.
+    ZeroedEnd(i64),
+    /// A segment's copy of records that are intact in the WAL, or the WAL's item of a run that is intact in its segment.
     SecondCopy,
-    /// A segment cannot be read until [`end_passing`].
+    /// A segment or the partition's directory cannot be read until [`end_passing`].
     Passing,
 }
 
@@ -40,8 +43,9 @@ impl Harm {
 
     pub fn may_cost(&self, offset: i64) -> bool {
         match self {
-            Harm::WithItem(offsets) => offsets.contains(&offset),
-            harm => !harm.costs_nothing(),
+            Harm::WithItem(offsets) | Harm::WithoutItem(offsets) => offsets.contains(&offset),
+            Harm::ZeroedEnd(from) => offset >= *from,
+            Harm::SecondCopy | Harm::Passing => false,
         }
     }
 
@@ -62,23 +66,71 @@ struct Group<'a> {
     items: Vec<Item>,
 }
 
+impl Group<'_> {
+    fn offsets(&self) -> Range<i64> {
+        let first = self.items.first().map_or(0, |item| item.first);
+        first..self.items.last().map_or(first, |item| item.last + 1)
+    }
+
+    /// The batch of an `Append` item that has this byte of the item's body.
+    fn batch_at(&self, item: &Item, at: usize) -> Option<Range<i64>> {
+        let body = &self.file.content[self.at + item.body_at as usize..][..item.body_len as usize];
+        let (header, _) = Batches::new(body, Crc::Skip).flatten().find(|(_, bytes)| bytes.contains(&at))?;
+        Some(header.base_offset..header.next_offset())
+    }
+}
+
 /// A batch in a segment.
-struct Stored {
+pub struct Stored {
     path: PathBuf,
     file: Attr,
     bytes: Range<u64>,
-    offsets: Range<i64>,
+    pub offsets: Range<i64>,
     is_marker: bool,
 }
 
-/// `None` if the broker has nothing that could be damaged.
-pub async fn inflict(id: HostId, partition: TopicIdPartition, may_be_wide: bool) -> Option<Harm> {
-    let checkpointed = run_tool(id, move |data_dir| {
+/// The end of the partition's segments in the broker's checkpoint.
+async fn checkpointed_end(id: HostId, partition: TopicIdPartition) -> i64 {
+    let end = run_tool(id, move |data_dir| {
         let checkpoint = checkpoints::read(data_dir).ok().flatten();
         checkpoint.and_then(|mut it| it.partitions.remove(&partition)).map_or(0, |state| state.segment_end)
     });
-    let from = checkpointed.await;
+    end.await
+}
 
+/// Zeroes the newest file of the WAL from a group with records of the partition to its end. `None` if it has no such group.
+pub async fn zero_end(id: HostId, partition: TopicIdPartition) -> Option<Harm> {
+    let from = checkpointed_end(id, partition).await;
+    let files = files_of_log(id, "wal");
+    let newest = files.iter().max_by_key(|file| file.generation)?;
+    let first_new = |group: &Group<'_>| {
+        let is_new = |item: &&Item| item.tp == partition && item.kind.adds_records() && item.first >= from;
+        Some((group.at, group.items.iter().find(is_new)?.first))
+    };
+    let (at, first_lost) = pick(groups_of(std::slice::from_ref(newest)).iter().filter_map(first_new))?;
+
+    tracing::info!(
+        "broker {id}: {} is zeroed from byte {at} on, at offset {first_lost}",
+        newest.path.display()
+    );
+    zero(id, newest, at..newest.content.len());
+    Some(Harm::ZeroedEnd(first_lost))
+}
+
+/// The kinds of harm that [`inflict`] may choose from.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Reach {
+    /// A flipped byte.
+    Batch,
+    /// Also a file or directory that is unreadable for one start.
+    Partition,
+    /// Also damage that no item names, which fences all partitions.
+    Broker,
+}
+
+/// `None` if the broker has nothing that could be damaged.
+pub async fn inflict(id: HostId, partition: TopicIdPartition, reach: Reach) -> Option<Harm> {
+    let from = checkpointed_end(id, partition).await;
     let files = files_of_log(id, "wal");
     let groups = groups_of(&files);
     let durable = groups.iter().map(|group| group.header.durable).max();
@@ -94,13 +146,17 @@ pub async fn inflict(id: HostId, partition: TopicIdPartition, may_be_wide: bool)
     }
 
     let harm = match pick(stored).filter(|_| own.is_empty() || !one_in(3)) {
-        Some(batch) if one_in(3) => make_unreadable(id, &batch),
+        Some(batch) if reach >= Reach::Partition && one_in(3) => make_unreadable(id, &batch),
         Some(batch) => {
             let items = groups.iter().flat_map(|group| &group.items).filter(|item| is_new(item));
             flip_in_segment(id, &batch, items.filter(|item| item.kind == EntryKind::SegmentAppend))
         }
-        None if may_be_wide && one_in(2) => zero_group(id, pick(own)?),
-        None => flip_in_group(id, pick(own)?)?,
+        None if reach == Reach::Broker && one_in(2) => zero_group(id, pick(own)?),
+        None => {
+            // In a group with several batches, the others must survive.
+            let with_several = own.iter().copied().filter(|group| group.offsets().count() > 3 && !one_in(3));
+            flip_in_group(id, pick(with_several).or_else(|| pick(own.clone()))?)?
+        }
     };
     Some(harm)
 }
@@ -127,7 +183,7 @@ fn groups_of(files: &[WalFile]) -> Vec<Group<'_>> {
 }
 
 /// The batches from the offset `from` on.
-fn stored_batches(id: HostId, partition: TopicIdPartition, from: i64) -> Vec<Stored> {
+pub fn stored_batches(id: HostId, partition: TopicIdPartition, from: i64) -> Vec<Stored> {
     let dir = Path::new(DATA_DIR).join("topics").join(partition.topic_id.0.to_string());
     let mut stored = Vec::new();
     for (path, file) in world(|world| world.hosts[id].disks[0].walk(&dir)) {
@@ -148,26 +204,34 @@ fn stored_batches(id: HostId, partition: TopicIdPartition, from: i64) -> Vec<Sto
 }
 
 fn make_unreadable(id: HostId, batch: &Stored) -> Harm {
-    let is_whole_file = one_in(2);
+    let part = pick(["block", "file", "directory"]).unwrap_or_default();
     tracing::info!(
-        is_whole_file,
-        "broker {id}: {:?} of {} is unreadable",
+        "broker {id}: the {part} with {:?} of {} is unreadable",
         batch.offsets,
         batch.path.display()
     );
-    world(|world| match &mut world.hosts[id].disks[0] {
-        disk if is_whole_file => disk.unopenable = Some(batch.file.ino),
-        disk => disk.files.faults_mut().unreadable = Some((batch.file.ino, batch.bytes.start)),
+    world(|world| {
+        let disk = &mut world.hosts[id].disks[0];
+        match part {
+            "block" => disk.files.faults_mut().unreadable = Some((batch.file.ino, batch.bytes.start)),
+            "file" => disk.unopenable = Some(batch.file.ino),
+            _ => disk.unopenable = batch.path.parent().and_then(|dir| disk.find(dir).ok()),
+        }
     });
     Harm::Passing
 }
 
-/// `bypassed` are the items of the runs that are only in the segments.
-fn flip_in_segment<'a>(id: HostId, batch: &Stored, mut bypassed: impl Iterator<Item = &'a Item>) -> Harm {
+/// Flips a byte of a batch, and returns its position in the file.
+pub fn flip_batch(id: HostId, batch: &Stored) -> u64 {
     let at = number(batch.bytes.start..=batch.bytes.end - 1);
     tracing::info!("broker {id}: byte {at} of {} is flipped, in {:?}", batch.path.display(), batch.offsets);
     let _ = world(|world| world.hosts[id].disks[0].files.flip(&batch.path, at));
+    at
+}
 
+/// `bypassed` are the items of the runs that are only in the segments.
+fn flip_in_segment<'a>(id: HostId, batch: &Stored, mut bypassed: impl Iterator<Item = &'a Item>) -> Harm {
+    let at = flip_batch(id, batch);
     let Some(run) = bypassed.find(|item| (item.first..=item.last).contains(&batch.offsets.start)) else {
         return Harm::SecondCopy;
     };
@@ -177,18 +241,25 @@ fn flip_in_segment<'a>(id: HostId, batch: &Stored, mut bypassed: impl Iterator<I
 
 fn flip_in_group(id: HostId, group: &Group<'_>) -> Option<Harm> {
     let item = pick(&group.items)?;
-    let at = group.at as u64 + u64::from(item.body_at) + number(0..=u64::from(item.body_len) - 1);
-    let offsets = group.items.first()?.first..group.items.last()?.last + 1;
-    tracing::info!("broker {id}: byte {at} of {} is flipped, in {offsets:?}", group.file.path.display());
+    let in_body = number(0..=u64::from(item.body_len) - 1);
+    let at = group.at as u64 + u64::from(item.body_at) + in_body;
+    tracing::info!("broker {id}: byte {at} of {} is flipped, in {item:?}", group.file.path.display());
     let _ = world(|world| world.hosts[id].disks[group.file.disk].files.flip(&group.file.path, at));
-    Some(Harm::WithItem(offsets))
+
+    if item.kind == EntryKind::SegmentAppend {
+        return Some(Harm::SecondCopy);
+    }
+    Some(Harm::WithItem(group.batch_at(item, in_body as usize).unwrap_or(item.first..item.last + 1)))
 }
 
 fn zero_group(id: HostId, group: &Group<'_>) -> Harm {
-    let WalFile { disk, path, attr, content, .. } = group.file;
-    let mut content = content.clone();
-    content[group.at..group.at + group.header.group_len as usize].fill(0);
-    tracing::info!("broker {id}: a group of {} is zeroed: {:?}", path.display(), group.items);
-    let _ = world(|world| world.hosts[id].disks[*disk].set_content(attr, &content));
-    Harm::WithoutItem
+    tracing::info!("broker {id}: a group of {} is zeroed: {:?}", group.file.path.display(), group.items);
+    zero(id, group.file, group.at..group.at + group.header.group_len as usize);
+    Harm::WithoutItem(group.offsets())
+}
+
+fn zero(id: HostId, file: &WalFile, bytes: Range<usize>) {
+    let mut content = file.content.clone();
+    content[bytes].fill(0);
+    let _ = world(|world| world.hosts[id].disks[file.disk].set_content(&file.attr, &content));
 }

@@ -2,18 +2,24 @@
 //! (invariant 41).
 //!
 //! What another replica can replace must be served again without an administrator. Otherwise a simulated [`administrator`] follows
-//! the runbook, which must lose no record that an intact replica has.
+//! the runbook. In the end, each acknowledged record that was intact on some disk must be served or set aside.
+//!
+//! A start detects the damage of [`harm`], except for a [`short_log`]. It does not read [`old_segments`].
 
+mod accident;
 mod administrator;
 mod harm;
+mod old_segments;
+mod short_log;
 
 use std::collections::BTreeMap;
 
 use tokio::time::timeout;
 
+use self::accident::{Accident, Replica};
 use self::administrator::Administrator;
-use self::harm::Harm;
-use crate::clients::damaged::{Expected, Load};
+use self::harm::{Harm, Reach};
+use crate::clients::damaged::{Expected, Load, Shape};
 use crate::clients::undo_all_decommissions;
 use crate::cluster::wait_until_ended;
 use crate::mix::Feature;
@@ -25,27 +31,6 @@ use crate::run::{PATIENCE, Run};
 
 /// A broker is started at most so long after it has ended, unless it stays down.
 const RESTART_MS: u64 = 2200;
-
-/// One replica of the damaged topic, after the crash.
-#[derive(Debug)]
-struct Replica {
-    /// It had all records below this offset.
-    end: i64,
-    is_in_sync: bool,
-    harm: Option<Harm>,
-}
-
-/// What a round has done to the cluster.
-#[derive(Debug)]
-struct Accident {
-    replicas: BTreeMap<HostId, Replica>,
-    /// The offset after the last acknowledged record.
-    end: i64,
-    /// The brokers that are down.
-    down: Vec<HostId>,
-    /// All brokers have crashed together.
-    is_blackout: bool,
-}
 
 pub async fn run_rounds(run: &Run) {
     if run.mix.damage_rounds > 0 && run.mix.destroys_data() {
@@ -76,9 +61,17 @@ async fn settle_victim(run: &Run) {
 
 async fn round(run: &Run, are_coordinators_intact: &mut bool) {
     run.cluster.wait_until_well().await;
-    let mut load = Load::begin(run).await;
-    let accident = cause_accident(run, &mut load).await;
+    if !run.mix.has(Feature::SingleBroker) && one_in(3) {
+        return short_log::round(run, *are_coordinators_intact).await;
+    }
+
+    let shape = Shape { replicas: pick([1, 2, 2, 3, 3]).unwrap_or(1), has_transactions: true };
+    let mut load = Load::begin(run, shape).await;
+    let old_end = old_segments::prepare(run, &mut load).await;
+    let mut accident = cause_accident(run, &mut load).await;
+    old_segments::damage(&load, old_end, &mut accident.replicas);
     tracing::info!("{accident:?}");
+    load.note_accident();
 
     let mut administrator = Administrator::new(run, accident.is_repaired_automatically());
     restart(run, &accident).await;
@@ -88,6 +81,7 @@ async fn round(run: &Run, are_coordinators_intact: &mut bool) {
     let kept_below = if administrator.has_decided { accident.intact_end() } else { accident.end };
     let expected = Expected {
         kept_below,
+        intact_offsets: accident.intact_offsets(),
         may_hide: administrator.has_decided,
         are_coordinators_intact: *are_coordinators_intact,
     };
@@ -119,11 +113,19 @@ async fn cause_accident(run: &Run, load: &mut Load<'_>) -> Accident {
         // Damage without an item fences all partitions of its broker. Their other replicas are left intact.
         let may_be_wide = (id == run.cluster.victim || !run.mix.destroys_data())
             && !replicas.values().any(Replica::has_wide_harm);
+        let reach = if may_be_wide { Reach::Broker } else { Reach::Partition };
         let is_harmed = Some(id) == certain || harms_several && down.contains(&id) && !one_in(3);
-        let harm = if is_harmed { harm::inflict(id, load.partition, may_be_wide).await } else { None };
+        let harm = if is_harmed { harm::inflict(id, load.partition, reach).await } else { None };
         let is_in_sync = Some(id) != lagging;
-        replicas
-            .insert(id, Replica { end: if is_in_sync { load.end() } else { lagging_end }, is_in_sync, harm });
+        replicas.insert(
+            id,
+            Replica {
+                end: if is_in_sync { load.end() } else { lagging_end },
+                is_in_sync,
+                harm,
+                old_damage: Vec::new(),
+            },
+        );
     }
     Accident { replicas, end: load.end(), down, is_blackout }
 }
@@ -179,48 +181,5 @@ async fn restart(run: &Run, accident: &Accident) {
         crash(run, id);
         harm::end_passing(id);
         run.cluster.broker(id).stays_down.set(false);
-    }
-}
-
-impl Replica {
-    fn has_wide_harm(&self) -> bool {
-        matches!(self.harm, Some(Harm::WithoutItem))
-    }
-
-    fn has(&self, offset: i64) -> bool {
-        offset < self.end && !self.harm.as_ref().is_some_and(|harm| harm.may_cost(offset))
-    }
-}
-
-impl Accident {
-    /// The end of the longest log that is not damaged for good.
-    fn intact_end(&self) -> i64 {
-        let intact =
-            self.replicas.values().filter(|replica| replica.harm.as_ref().is_none_or(Harm::costs_nothing));
-        intact.map(|replica| replica.end).max().unwrap_or(0)
-    }
-
-    fn is_repaired_automatically(&self) -> bool {
-        let replicas = || self.replicas.values();
-        if !replicas().any(Replica::has_wide_harm) {
-            // The items identify the lost records. Markers may follow the last acknowledged record.
-            let is_somewhere = |offset| replicas().any(|replica| replica.has(offset));
-            let keeps_markers = |replica: &Replica| {
-                replica.is_in_sync && !replica.harm.as_ref().is_some_and(|harm| harm.reaches(self.end))
-            };
-            return (0..self.end).all(is_somewhere) && replicas().any(keeps_markers);
-        }
-
-        self.restarting_together().is_some()
-    }
-
-    /// A replica whose damage no item names, and an intact one, if those are sure to restart together. The intact one then
-    /// stays eligible, since no leader could have committed without it.
-    fn restarting_together(&self) -> Option<[HostId; 2]> {
-        let (harmed, intact): (Vec<_>, Vec<_>) =
-            self.replicas.iter().partition(|(_, replica)| replica.harm.is_some());
-        let [(damaged, replica)] = harmed[..] else { return None };
-        let applies = self.is_blackout && self.down.len() == 3 && replica.has_wide_harm();
-        intact.first().filter(|_| applies).map(|(intact, _)| [*damaged, **intact])
     }
 }

@@ -20,7 +20,7 @@ pub struct Disk {
     pub files: FileSystem,
     /// No operation ends while this is set.
     pub is_hung: bool,
-    /// This file cannot be opened.
+    /// This file or directory cannot be opened. No name in such a directory can be looked up or created either.
     pub unopenable: Option<Ino>,
     flush_time: Nanos,
     device: Device,
@@ -46,7 +46,7 @@ impl Disk {
         }
     }
 
-    fn find(&self, path: &Path) -> Result<Ino, Errno> {
+    pub fn find(&self, path: &Path) -> Result<Ino, Errno> {
         path.iter().try_fold(ROOT, |dir, name| self.files.lookup(dir, name).map(|attr| attr.ino))
     }
 
@@ -100,7 +100,7 @@ impl Disk {
     }
 
     fn check_writable(&self, dir: Ino) -> Result<(), Errno> {
-        if self.unwritable == Some(dir) { Err(libc::EIO) } else { Ok(()) }
+        if [self.unwritable, self.unopenable].contains(&Some(dir)) { Err(libc::EIO) } else { Ok(()) }
     }
 }
 
@@ -145,7 +145,10 @@ impl World {
     }
 
     fn attr_at(&mut self, place: &Place) -> Result<Attr, Errno> {
-        let files = &self.disk(place.disk).files;
+        let Disk { files, unopenable, .. } = self.disk(place.disk);
+        if *unopenable == Some(place.dir) {
+            return Err(libc::EACCES);
+        }
         if place.name.is_empty() { files.attr(place.dir) } else { files.lookup(place.dir, &place.name) }
     }
 }
