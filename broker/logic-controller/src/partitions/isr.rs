@@ -9,7 +9,7 @@ use chronik_logic_data::simulated_bug;
 use kafka_protocol::error::ResponseError;
 
 use crate::brokers::check_epoch;
-use crate::replicas::{ENTRY_PARTITIONS_MAX, Located, NewEpoch, all_partitions, partition_change, with_isr};
+use crate::replicas::{Located, NewEpoch, all_partitions, partition_change, with_isr};
 use crate::{AckChange, ControllerError, IsrChange, require_level};
 
 /// One result per change, in their order.
@@ -49,7 +49,7 @@ pub(crate) fn refuse_proposals_of(image: &MetadataImage, id: BrokerId) -> Vec<Me
             partition_epoch: PartitionEpoch(p.partition_epoch.0.checked_add(1)?),
         })
     });
-    records.take(ENTRY_PARTITIONS_MAX).collect()
+    records.collect()
 }
 
 /// Decides requests for single partitions. All are based on one image, so a partition can have only one.
