@@ -101,8 +101,25 @@ impl Segments {
 
     /// Keeps a copy of the intact batches that the files have from `log_end` on, before a start removes what is not listed.
     /// They were acknowledged if the WAL has lost its end unnoticed.
+    ///
+    /// # Errors
+    /// If they cannot be copied. No part of the copy is left then, since it may have filled the disk.
     pub fn keep_beyond(&mut self, log_end: Offset) -> io::Result<()> {
         let mut kept_dir = None;
+        let copied = self.copy_beyond(log_end, &mut kept_dir);
+        let Some(dir) = kept_dir else { return copied };
+
+        if let Err(e) = copied.and_then(|()| sync_dir(&dir)) {
+            // The originals are still there.
+            let _ = fs::remove_dir_all(&dir);
+            return Err(e);
+        }
+        self.kept.push(dir);
+        Ok(())
+    }
+
+    /// Copies the intact batches from `log_end` on into `kept_dir`, which is created for the first one.
+    fn copy_beyond(&self, log_end: Offset, kept_dir: &mut Option<PathBuf>) -> io::Result<()> {
         for part in self.unlisted_parts() {
             let part = part?;
             // Compaction and repairs write only offsets that the log has.
@@ -112,7 +129,7 @@ impl Segments {
 
             let mut copy = None;
             part.search(&(log_end..Offset::MAX), &[], &mut |_, header, batch| {
-                let dir = match &kept_dir {
+                let dir = match kept_dir {
                     Some(dir) => dir,
                     None => kept_dir.insert(unused_kept_name(&self.dir)?),
                 };
@@ -126,11 +143,6 @@ impl Segments {
             if let Some(copy) = copy {
                 copy.into_inner()?.sync_all()?;
             }
-        }
-
-        if let Some(dir) = kept_dir {
-            sync_dir(&dir)?;
-            self.kept.push(dir);
         }
         Ok(())
     }
