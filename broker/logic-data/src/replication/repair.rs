@@ -48,4 +48,7 @@ pub struct SourceLog {
     /// Only for a request without offsets, and if the log can be a witness for kept files.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub outline: Option<Outline>,
+    /// The search has met no damage among the offsets that were asked for, so any gap in the batches is one of compaction.
+    #[serde(default)]
+    pub is_range_intact: bool,
 }

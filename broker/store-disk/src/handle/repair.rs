@@ -54,9 +54,9 @@ async fn search(partition: Arc<Partition>, offsets: Range<Offset>) -> Result<Rep
 
     // Only a request without offsets asks about the log itself.
     let this = partition.clone();
-    let (batches, holes, outline) = if offsets.is_empty() {
+    let ((batches, has_met_damage), holes, outline) = if offsets.is_empty() {
         let holes = partition.disk.readers.run(move || Ok(current_holes(&this, offsets.start))).await?;
-        (Vec::new(), holes, partition.keeping().outline())
+        ((Vec::new(), false), holes, partition.keeping().outline())
     } else {
         let searching = move || this.reader().search_disk(offsets, ANSWER_BYTES);
         (partition.disk.readers.run(searching).await?, partition.repairing().holes(), None)
@@ -72,7 +72,7 @@ async fn search(partition: Arc<Partition>, offsets: Range<Offset>) -> Result<Rep
     Ok(RepairAnswer {
         batches: Blob(batches.into()),
         cleaned_to: (source.cleaned_to, source.cleaned_to),
-        log: Some(SourceLog { end, epoch, is_damaged, holes, outline }),
+        log: Some(SourceLog { end, epoch, is_damaged, holes, outline, is_range_intact: !has_met_damage }),
     })
 }
 

@@ -69,26 +69,27 @@ impl Reader<'_> {
     }
 
     /// The first of the `wanted` batches that are intact anywhere in the partition's files, up to about `max_bytes`. Where files
-    /// differ, the log comes first.
+    /// differ, the log comes first. The second value says whether the search has met damage among these offsets.
     ///
     /// # Errors
     /// If nothing was found, and a file or directory cannot be read for another reason than damage.
-    pub(crate) fn search_disk(self, wanted: Range<Offset>, max_bytes: usize) -> io::Result<Vec<u8>> {
+    pub(crate) fn search_disk(self, wanted: Range<Offset>, max_bytes: usize) -> io::Result<(Vec<u8>, bool)> {
         let mut found = FirstBatches { wanted, max_bytes, batches: BTreeMap::new(), bytes: 0 };
         let in_log = self.search_log(found.wanted.clone(), &mut |header, batch| Ok(found.add(header, batch)));
 
-        let mut result = in_log.map(drop);
+        let mut result = in_log;
         let others = self.partition.on_disk().segments.other_parts();
         for part in others {
             let wanted = found.wanted.clone();
             let visit: Visit<'_> = &mut |_, header, batch| Ok(found.add(header, batch.clone()));
-            result = result.and(part.and_then(|part| part.search(&wanted, &[], visit)).map(drop));
+            let damaged = part.and_then(|part| part.search(&wanted, &[], visit));
+            let is_wanted =
+                |damage: &Damaged| damage.from_offset < wanted.end && wanted.start < damage.to_offset;
+            result = result.and_then(|is_damaged| Ok(is_damaged | damaged?.iter().any(is_wanted)));
         }
 
-        if found.batches.is_empty() {
-            result?;
-        }
-        Ok(found.batches.into_values().map(|(_, batch)| batch).collect::<Vec<Bytes>>().concat())
+        let is_damaged = if found.batches.is_empty() { result? } else { result.unwrap_or(true) };
+        Ok((found.batches.into_values().map(|(_, batch)| batch).collect::<Vec<Bytes>>().concat(), is_damaged))
     }
 
     /// Where the log has the batch with this offset, or the first one after it.

@@ -186,6 +186,22 @@ fn a_leader_repairs_its_damage_from_the_kept_files_of_a_follower() {
     }
 }
 
+/// In a compacted log, only that tells a gap of compaction from a batch that the search has skipped.
+#[test]
+fn a_search_says_whether_it_has_met_damage_among_the_offsets() {
+    let mut follower = Fixture::with(&VALUES);
+    follower.damage(3, RECORD_AT);
+    follower.replace_at(0);
+
+    for (offsets, is_intact) in [(0..3, true), (2..4, false)] {
+        let request =
+            RepairRequest { partition: follower.id, offsets, is_whole_copy: false, is_search: true };
+        let answer =
+            follower.storage.runtime.block_on(read_for_repair(follower.partition(), request)).unwrap();
+        assert_eq!(answer.log.unwrap().is_range_intact, is_intact);
+    }
+}
+
 #[test]
 fn a_damaged_part_is_put_together_from_several_replicas() {
     let [mut leader, mut first, mut second] = [(); 3].map(|()| Fixture::with(&VALUES));

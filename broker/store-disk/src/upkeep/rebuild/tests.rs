@@ -60,7 +60,14 @@ impl Replicas for Other {
     ) -> Result<RepairAnswer, Box<dyn std::error::Error + Send + Sync>> {
         let batch =
             self.0.lock().unwrap().clone().filter(|_| request.offsets.contains(&1)).unwrap_or_default();
-        let log = SourceLog { end: 2, epoch: None, is_damaged: false, holes: Vec::new(), outline: None };
+        let log = SourceLog {
+            end: 2,
+            epoch: None,
+            is_damaged: false,
+            holes: Vec::new(),
+            outline: None,
+            is_range_intact: true,
+        };
         Ok(RepairAnswer { batches: Blob(batch.into()), cleaned_to: (0, 0), log: Some(log) })
     }
 }
@@ -84,6 +91,7 @@ impl Replicas for Unreadable {
             is_damaged: true,
             holes: self.0.clone(),
             outline: None,
+            is_range_intact: true,
         };
         Ok(RepairAnswer { batches: Blob(Bytes::new()), cleaned_to: (0, 0), log: Some(log) })
     }

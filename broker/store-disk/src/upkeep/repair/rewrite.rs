@@ -12,7 +12,7 @@ use std::path::PathBuf;
 use std::time::Instant;
 
 use chronik_base_protocol::ids::{Offset, WalPosition};
-use chronik_base_protocol::record_batch::{BatchHeader, Batches, Crc, HEADER_LEN};
+use chronik_base_protocol::record_batch::{Batches, Crc};
 use chronik_logic_data::replication::RepairRequest;
 use chronik_logic_data::scrub::Patch;
 use chronik_logic_data::store::checkpoint::SegmentState;
@@ -33,6 +33,15 @@ enum Scope {
     FoundParts,
     /// Only a replica that is in sync can be the source.
     WholeLog,
+}
+
+/// What the source has said about the batches of a range.
+#[derive(Default)]
+struct Fetched {
+    /// All offsets up to which its log was compacted meanwhile.
+    cleaned_to: BTreeSet<Offset>,
+    /// Its search has skipped damage.
+    may_lack_batches: bool,
 }
 
 /// A damaged part, and where its batches are available.
@@ -63,7 +72,7 @@ impl<'a> Rewrite<'a> {
         let sources = if is_committed {
             self.repair_committed(old, damaged)?
         } else {
-            self.patch(old, &self.find_all(old, damaged, &[Scope::FoundParts])?)?
+            self.patch(old, &self.find_all(damaged, &[Scope::FoundParts])?)?
         };
 
         let sources: BTreeSet<String> = sources.iter().map(Source::to_string).collect();
@@ -82,7 +91,7 @@ impl<'a> Rewrite<'a> {
 
     /// Returns the sources that it has used.
     fn repair_committed(&self, old: &SegmentState, damaged: &[Damaged]) -> io::Result<Vec<Source>> {
-        match self.find_all(old, damaged, &[Scope::DamagedParts, Scope::FoundParts]) {
+        match self.find_all(damaged, &[Scope::DamagedParts, Scope::FoundParts]) {
             Ok(available) => self.patch(old, &available),
             // Only compaction explains why no source has the same batches.
             Err(e) if self.cleaned_to().is_none() => Err(e),
@@ -93,18 +102,13 @@ impl<'a> Rewrite<'a> {
     }
 
     /// Finds sources for all damaged parts. Nothing is written before they are known to be available.
-    fn find_all(
-        &self,
-        old: &SegmentState,
-        damaged: &[Damaged],
-        scopes: &[Scope],
-    ) -> io::Result<Vec<Available>> {
+    fn find_all(&self, damaged: &[Damaged], scopes: &[Scope]) -> io::Result<Vec<Available>> {
         let mut available = Vec::new();
         for part in damaged {
             // If no source has the whole part, several may have it together.
             let mut rest = part.clone();
             loop {
-                match self.find(old, &rest, scopes) {
+                match self.find(&rest, scopes) {
                     Ok(found) => break available.push(found),
                     Err(e) => {
                         let found = self.find_beginning(&rest).ok_or(e)?;
@@ -121,12 +125,10 @@ impl<'a> Rewrite<'a> {
     ///
     /// # Errors
     /// Why the first scope has none.
-    fn find(&self, old: &SegmentState, part: &Damaged, scopes: &[Scope]) -> io::Result<Available> {
+    fn find(&self, part: &Damaged, scopes: &[Scope]) -> io::Result<Available> {
         let mut first_error = None;
         for &scope in scopes {
-            match self
-                .try_sources(scope, |source| self.fetch_part(source, scope, old, part, &mut |_, _| Ok(())))
-            {
+            match self.try_sources(scope, |source| self.fetch_part(source, scope, part, &mut |_, _| Ok(()))) {
                 Ok(source) => return Ok(Available { part: part.clone(), source, scope }),
                 Err(e) => _ = first_error.get_or_insert(e),
             }
@@ -184,22 +186,21 @@ impl<'a> Rewrite<'a> {
         Err(io::Error::other(reasons.join("; ")))
     }
 
-    /// Fetches and verifies the batches in a range, which must have the leader epochs of this log. Returns
-    /// all offsets up to which the other log was compacted meanwhile.
+    /// Fetches and verifies the batches in a range, which must have the leader epochs of this log.
     fn fetch(
         &self,
         source: Source,
         offsets: Range<Offset>,
         scope: Scope,
         each: EachBatch<'_>,
-    ) -> io::Result<BTreeSet<Offset>> {
+    ) -> io::Result<Fetched> {
         let mut next = offsets.start;
-        let mut cleaned_to = BTreeSet::new();
+        let mut fetched = Fetched::default();
         loop {
             check_running(self.partition)?;
             let rest = next.max(self.partition.log_start())..offsets.end;
             if rest.is_empty() {
-                return Ok(cleaned_to);
+                return Ok(fetched);
             }
 
             let is_whole_copy = scope == Scope::WholeLog;
@@ -207,10 +208,11 @@ impl<'a> Rewrite<'a> {
             let request =
                 RepairRequest { partition: self.partition.id, offsets: rest, is_whole_copy, is_search };
             let answer = source.read(self.partition, request)?;
-            cleaned_to.extend([answer.cleaned_to.0, answer.cleaned_to.1]);
+            fetched.cleaned_to.extend([answer.cleaned_to.0, answer.cleaned_to.1]);
+            fetched.may_lack_batches |= answer.log.is_some_and(|log| !log.is_range_intact);
             let bytes = answer.batches.0;
             if bytes.is_empty() {
-                return Ok(cleaned_to);
+                return Ok(fetched);
             }
 
             self.metrics.repair_bytes.inc_by(bytes.len() as u64);
@@ -238,36 +240,24 @@ impl<'a> Rewrite<'a> {
         &self,
         source: Source,
         scope: Scope,
-        old: &SegmentState,
         part: &Damaged,
         each: EachBatch<'_>,
     ) -> io::Result<()> {
         let kept = part.from_offset.max(self.partition.log_start())..part.to_offset;
         let mut patch = Patch::new(kept, part.to - part.at);
-        let mut base_offsets = Vec::new();
-        self.fetch(source, part.from_offset..part.to_offset, scope, &mut |header, batch| {
-            base_offsets.push(header.base_offset);
+        let fetched = self.fetch(source, part.from_offset..part.to_offset, scope, &mut |header, batch| {
             patch.add(header.base_offset..header.next_offset(), header.record_count, batch.len());
             each(header, batch)
         })?;
 
-        // A search skips damage, so a gap in its batches need not be one of compaction. A fenced log has no better source.
-        let has_only_true_gaps = scope != Scope::FoundParts
-            || patch.is_complete()
-            || !self.partition.is_open()
-            || self.base_offset_at(old, part.at).is_some_and(|offset| base_offsets == [offset]);
+        // If the source has skipped damage, a gap in its batches need not be one of compaction. A fenced log has no better source.
+        let has_only_true_gaps =
+            !fetched.may_lack_batches || patch.is_complete() || !self.partition.is_open();
         if has_only_true_gaps && patch.fits(self.cleaned_to()) {
             Ok(())
         } else {
             Err(io::Error::other("its batches in the damaged range differ from this replica's"))
         }
-    }
-
-    /// The offset of the damaged batch at a position, if its header is still readable.
-    fn base_offset_at(&self, old: &SegmentState, at: u64) -> Option<Offset> {
-        let header =
-            UncachedFile::open(&self.path_of(old)).and_then(|file| file.read(at, HEADER_LEN)).ok()?;
-        BatchHeader::parse(&header).ok().map(|header| header.base_offset)
     }
 
     /// Replaces a segment by its intact parts, and the others from their sources, which it returns.
@@ -277,7 +267,7 @@ impl<'a> Rewrite<'a> {
             let mut rest = Cursor::of(old);
             for Available { part, source, scope } in available {
                 self.read_intact(old, Cursor { end: part.at, ..rest }, each)?;
-                self.fetch_part(*source, *scope, old, part, each)?;
+                self.fetch_part(*source, *scope, part, each)?;
                 rest.at = part.to;
                 rest.next = part.to_offset;
             }
@@ -318,7 +308,7 @@ impl<'a> Rewrite<'a> {
             let base_offset = new.last().map_or(segment.base_offset, |previous| previous.end_offset);
             let offsets = base_offset..segment.end_offset;
             let copy = files.write(&SegmentState { base_offset, revision, ..segment.clone() }, |each| {
-                source_cleaned_to.extend(self.fetch(source, offsets, Scope::WholeLog, each)?);
+                source_cleaned_to.extend(self.fetch(source, offsets, Scope::WholeLog, each)?.cleaned_to);
                 Ok(())
             })?;
             new.push(copy);
