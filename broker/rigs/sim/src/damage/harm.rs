@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use chronik_base_protocol::ids::TopicIdPartition;
 use chronik_base_protocol::record_batch::{Batches, Crc};
 use chronik_faultfs::state::Attr;
+use chronik_logic_data::store::checkpoint::PartitionState;
 use chronik_logic_data::wal::format::{BLOCK, EntryKind, GroupHeader, Item, decode_group};
 use chronik_store_disk::upkeep::checkpoints;
 
@@ -24,8 +25,9 @@ pub enum Harm {
     WithItem(Range<i64>),
     /// A whole group of the WAL is gone, with the records at these offsets.
     WithoutItem(Range<i64>),
-    /// The end of the WAL is gone, with the records from this offset on.
-    ZeroedEnd(i64),
+    /// The end of the WAL is gone, with the records from the offset `from` on. A start notices that only if its checkpoint has a
+    /// later high watermark.
+    ZeroedEnd { from: i64, is_noticed: bool },
     /// A segment's copy of records that are intact in the WAL, or the WAL's item of a run that is intact in its segment.
     SecondCopy,
     /// A segment or the partition's directory cannot be read until [`end_passing`].
@@ -44,7 +46,7 @@ impl Harm {
     pub fn may_cost(&self, offset: i64) -> bool {
         match self {
             Harm::WithItem(offsets) | Harm::WithoutItem(offsets) => offsets.contains(&offset),
-            Harm::ZeroedEnd(from) => offset >= *from,
+            Harm::ZeroedEnd { from, .. } => offset >= *from,
             Harm::SecondCopy | Harm::Passing => false,
         }
     }
@@ -89,18 +91,18 @@ pub struct Stored {
     is_marker: bool,
 }
 
-/// The end of the partition's segments in the broker's checkpoint.
-async fn checkpointed_end(id: HostId, partition: TopicIdPartition) -> i64 {
-    let end = run_tool(id, move |data_dir| {
+/// The partition's state in the broker's checkpoint.
+async fn checkpointed(id: HostId, partition: TopicIdPartition) -> PartitionState {
+    let state = run_tool(id, move |data_dir| {
         let checkpoint = checkpoints::read(data_dir).ok().flatten();
-        checkpoint.and_then(|mut it| it.partitions.remove(&partition)).map_or(0, |state| state.segment_end)
+        checkpoint.and_then(|mut it| it.partitions.remove(&partition)).unwrap_or_default()
     });
-    end.await
+    state.await
 }
 
 /// Zeroes the newest file of the WAL from a group with records of the partition to its end. `None` if it has no such group.
 pub async fn zero_end(id: HostId, partition: TopicIdPartition) -> Option<Harm> {
-    let from = checkpointed_end(id, partition).await;
+    let PartitionState { segment_end: from, high_watermark, .. } = checkpointed(id, partition).await;
     let files = files_of_log(id, "wal");
     let newest = files.iter().max_by_key(|file| file.generation)?;
     let first_new = |group: &Group<'_>| {
@@ -114,7 +116,7 @@ pub async fn zero_end(id: HostId, partition: TopicIdPartition) -> Option<Harm> {
         newest.path.display()
     );
     zero(id, newest, at..newest.content.len());
-    Some(Harm::ZeroedEnd(first_lost))
+    Some(Harm::ZeroedEnd { from: first_lost, is_noticed: high_watermark > Some(first_lost) })
 }
 
 /// The kinds of harm that [`inflict`] may choose from.
@@ -130,7 +132,7 @@ pub enum Reach {
 
 /// `None` if the broker has nothing that could be damaged.
 pub async fn inflict(id: HostId, partition: TopicIdPartition, reach: Reach) -> Option<Harm> {
-    let from = checkpointed_end(id, partition).await;
+    let from = checkpointed(id, partition).await.segment_end;
     let files = files_of_log(id, "wal");
     let groups = groups_of(&files);
     let durable = groups.iter().map(|group| group.header.durable).max();

@@ -3,14 +3,16 @@
 
 use std::collections::BTreeMap;
 
+use kafka_protocol::messages::MetadataRequest;
 use tokio::time::timeout;
 
 use super::accident::{Accident, Replica};
 use super::administrator::Administrator;
-use super::harm::Reach;
+use super::harm::{Harm, Reach};
 use super::{RESTART_MS, harm, old_segments};
+use crate::clients::Route;
 use crate::clients::damaged::{Expected, Load, Shape};
-use crate::os::{HostId, world};
+use crate::os::{HostId, now, world};
 use crate::random::{one_in, pause, pick};
 use crate::run::{PATIENCE, Run};
 
@@ -58,6 +60,16 @@ pub async fn round(run: &Run, are_coordinators_intact: bool) {
     load.note_accident();
 
     let start = |id: HostId| run.cluster.broker(id).stays_down.set(false);
+    if !is_late && !is_blackout && load.can_spare_a_replica {
+        // The controller may have noticed the failures one by one, so that only the short replica is a candidate. It waits for
+        // no other replica then, but compares its log with those that run.
+        for id in accident.down.iter().copied().filter(|id| *id != short) {
+            start(id);
+        }
+        for id in accident.down.iter().copied().filter(|id| *id != short) {
+            wait_until_serving(id).await;
+        }
+    }
     start(short);
     if is_late {
         pause(LATE_MS..=LATE_MS).await;
@@ -73,11 +85,22 @@ pub async fn round(run: &Run, are_coordinators_intact: bool) {
     Administrator::new(run, true).follow_runbook().await;
     load.set_election_wait(DEFAULT_WAIT_MS).await;
 
-    // No log has a gap, so the records after the first lost one can only be set aside.
+    // No log has a gap, so the records after the first lost one can only be set aside. If all replicas know that they are
+    // damaged, the last one to register continues with its own log.
+    let is_noticed = matches!(accident.replicas[&short].harm, Some(Harm::ZeroedEnd { is_noticed: true, .. }));
+    let are_all_damaged = is_noticed && others == Others::Damaged;
     let intact_offsets = accident.intact_offsets();
     let first_lost = (0..accident.end).find(|offset| !intact_offsets.contains(offset));
-    let kept_below = if is_late { old_end } else { first_lost.unwrap_or(accident.end) };
+    let kept_below = if is_late || are_all_damaged { old_end } else { first_lost.unwrap_or(accident.end) };
     load.finish(Expected { kept_below, intact_offsets, may_hide: false, are_coordinators_intact }).await;
+}
+
+/// Waits until a broker accepts clients. It never does if the quorum needs a broker that is still down.
+async fn wait_until_serving(id: HostId) {
+    let deadline = now() + PATIENCE / 4;
+    while Route::to(id).call(12, &MetadataRequest::default()).await.is_none() && now() < deadline {
+        pause(200..=200).await;
+    }
 }
 
 /// Cuts the power of the replicas or of all brokers at once. Returns the accident, and the replica whose log is short.
