@@ -1,5 +1,5 @@
 //! Collects the logs of partitions that can get a leader only by a comparison, and has the controller elect the longest.
-//! Every replica does so; the controller rejects all requests but the first.
+//! Every replica collects the reports, and the one with the longest log asks for its own election.
 //!
 //! Once the reports are enough for an election, the missing ones are awaited for `chronik.election.wait.ms` (ADR 0024).
 
@@ -55,9 +55,9 @@ impl Waits {
             && awaited_replicas(image, partition, &[]).iter().any(|id| !is_active(image, *id))
     }
 
-    /// A damaged log that continues the `longest` intact one, unless this broker has copied from it already.
+    /// A damaged log that continues the `longest` intact one, unless this function has returned it before.
     fn next_continuation(
-        &self,
+        &mut self,
         (id, partition): Waiting<'_>,
         longest: BrokerId,
         reports: &[LogReport],
@@ -67,13 +67,19 @@ impl Waits {
         let is_untried = |report: &&LogReport| !self.copied.contains(&(id, leader_epoch, report.broker_id));
         let source =
             reports.iter().filter(is_untried).find(|report| report.is_damaged && report.continues(intact))?;
+        self.copied.insert((id, leader_epoch, source.broker_id));
         Some(Continuation { partition: id, leader_epoch, from: intact.end, source: source.clone() })
     }
 
     /// Begins the wait of a partition for the `missing` replicas, unless it has begun already.
-    fn begin(&mut self, image: &MetadataImage, (id, partition): Waiting<'_>, missing: &[BrokerId]) {
+    fn begin<'a>(
+        &mut self,
+        image: &MetadataImage,
+        (id, partition): Waiting<'_>,
+        missing: impl Iterator<Item = &'a BrokerId>,
+    ) {
         self.began.entry((id, partition.leader_epoch)).or_insert_with(Instant::now);
-        for broker in missing.iter().filter(|broker| !is_active(image, **broker)) {
+        for broker in missing.filter(|broker| !is_active(image, **broker)) {
             if self.logged.insert(*broker) {
                 tracing::info!(
                     "all in-sync replicas of some partitions have crashed: waiting up to {:?} for broker {broker}, \
@@ -192,7 +198,7 @@ impl Replication {
         reports
     }
 
-    /// Takes the next step towards an election, in each of these partitions for which the reports show a longest log.
+    /// Takes the next step towards an election, in each of these partitions of which this broker has the longest log.
     async fn compare(&self, image: &MetadataImage, partitions: &[Waiting<'_>], waits: &mut Waits) {
         let mut reports = self.collect_reports(image, partitions).await;
 
@@ -205,44 +211,28 @@ impl Replication {
             let Some(Longest { broker_id, must_start_at }) = longest_log(partition, &reports) else {
                 continue;
             };
-            let is_mine = broker_id == self.logs.queues.me;
 
+            // The wait begins on every replica, so that it does not begin again if another one gets the longest log.
             let missing = awaited_replicas(image, partition, &reports);
-            let continuation = waits.next_continuation(waiting, broker_id, &reports);
-            if !missing.is_empty() || continuation.is_some() {
-                waits.begin(image, waiting, &missing);
-                if waits.is_running(image, waiting) {
-                    // Only the broker that copies knows when it is done, so the others leave the election to it.
-                    continuations.extend(
-                        continuation.filter(|_| is_mine && missing.is_empty()).map(|it| (waiting, it)),
-                    );
-                    continue;
-                }
-                absent.extend(missing);
+            if !missing.is_empty() {
+                waits.begin(image, waiting, missing.iter().filter(|broker| **broker != self.logs.queues.me));
+            }
+            if broker_id != self.logs.queues.me || (!missing.is_empty() && waits.is_running(image, waiting)) {
+                continue;
             }
 
-            match must_start_at {
-                None => comparisons.push(Comparison { partition: id, leader_epoch, reports }),
-                // The longest log has missed a deletion of records. Its own broker applies that before the next attempt.
-                Some(log_start) => {
-                    if let Some(log) = self.logs.get(id).filter(|_| is_mine) {
-                        log.comparison().catch_up_on_deletion(leader_epoch, log_start);
-                    }
-                }
+            if let Some(continuation) = waits.next_continuation(waiting, broker_id, &reports) {
+                continuations.push(continuation);
+            } else if let Some((log_start, log)) = must_start_at.zip(self.logs.get(id)) {
+                // This log has missed a deletion of records, and applies it before the next attempt.
+                log.comparison().catch_up_on_deletion(leader_epoch, log_start);
+            } else {
+                absent.extend(missing);
+                comparisons.push(Comparison { partition: id, leader_epoch, reports });
             }
         }
         self.elect(&comparisons, absent).await;
-
-        for (waiting, continuation) in continuations {
-            waits.copied.insert((
-                continuation.partition,
-                continuation.leader_epoch,
-                continuation.source.broker_id,
-            ));
-            if waits.is_running(image, waiting) {
-                self.copy_continuation(&continuation).await;
-            }
-        }
+        self.copy_continuations(continuations).await;
     }
 
     /// Sends the comparisons to the controller. The `absent` brokers have not reported in time for some of them.

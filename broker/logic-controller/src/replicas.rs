@@ -39,7 +39,8 @@ fn with_former(p: &PartitionImage, mut next: PartitionImage) -> PartitionImage {
 /// Removes the entries of [`Crashes`](chronik_logic_data::metadata::Crashes) that no longer apply.
 fn without_settled_crashes(mut p: PartitionImage) -> PartitionImage {
     // The only replica has no other log to be compared with.
-    p.crashes.untrusted.retain(|id| p.elr.contains(id) && p.replicas.len() > 1);
+    let is_awaited = |id: &BrokerId| p.elr.contains(id) || (p.leader == NO_LEADER && p.replicas.contains(id));
+    p.crashes.untrusted.retain(|id| is_awaited(id) && p.replicas.len() > 1);
     // A replica that has moved away stays in this list, because it may still have its log.
     p.crashes.uncompared.retain(|id, _| !p.isr.contains(id));
     p

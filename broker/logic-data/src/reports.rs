@@ -69,7 +69,8 @@ pub struct LogReport {
     pub broker_epoch: BrokerEpoch,
     pub log_start: Offset,
     pub end: Offset,
-    /// The log's leader epochs, starting at the epoch of the last record that is known to be committed.
+    /// The log's leader epochs, starting at the epoch of the last record that is known to be committed. A damaged log names all
+    /// of them, since a short log may copy its committed records.
     pub epochs: Vec<EpochStart>,
     /// The records below this offset are known to be committed.
     #[serde(default)]
@@ -94,6 +95,14 @@ impl LogReport {
             epochs,
             committed: log.high_watermark(),
             is_damaged: false,
+        }
+    }
+
+    pub fn of_damaged(broker: (BrokerId, BrokerEpoch), log: &PartitionLog) -> LogReport {
+        LogReport {
+            epochs: log.leader_epochs().entries().to_vec(),
+            is_damaged: true,
+            ..LogReport::of(broker, log)
         }
     }
 
@@ -158,4 +167,53 @@ pub struct Bucket {
     pub from: f64,
     pub to: f64,
     pub count: u64,
+}
+
+#[cfg(test)]
+mod tests {
+    use chronik_base_protocol::record_batch::BatchBuilder;
+
+    use super::*;
+
+    fn report(end: Offset, epochs: &[(i32, Offset)]) -> LogReport {
+        let start =
+            |&(epoch, start_offset): &(i32, Offset)| EpochStart { epoch: LeaderEpoch(epoch), start_offset };
+        LogReport {
+            broker_id: BrokerId(1),
+            broker_epoch: BrokerEpoch(1),
+            log_start: 0,
+            end,
+            epochs: epochs.iter().map(start).collect(),
+            committed: end,
+            is_damaged: true,
+        }
+    }
+
+    #[test]
+    fn a_log_continues_only_one_whose_last_record_it_has() {
+        let long = report(9, &[(0, 0), (2, 5)]);
+        let others = [report(0, &[]), report(5, &[(0, 0)]), report(6, &[(0, 0)]), long.clone()];
+        assert_eq!(others.map(|other| long.continues(&other)), [true, true, false, false]);
+    }
+
+    #[test]
+    fn batches_match_up_to_a_gap_a_wrong_epoch_or_the_end_of_the_log() {
+        let source = report(7, &[(0, 0), (2, 5)]);
+        let batch = |&(offset, epoch): &(Offset, i32)| {
+            BatchBuilder::new().at(offset, LeaderEpoch(epoch)).record(0, None, None).build()
+        };
+        for (batches, matching) in [
+            (&[(4, 0), (5, 2), (6, 2), (7, 2)][..], 3),
+            (&[(4, 0), (6, 2)], 1),
+            (&[(4, 0), (5, 0)], 1),
+            (&[(5, 2)], 0),
+        ] {
+            let bytes: Vec<u8> = batches.iter().flat_map(batch).collect();
+            assert_eq!(
+                source.matching_bytes(&bytes, 4),
+                matching * bytes.len() / batches.len(),
+                "{batches:?}"
+            );
+        }
+    }
 }

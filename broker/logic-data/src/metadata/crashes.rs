@@ -19,7 +19,8 @@ use crate::simulated_bug;
 #[serde(deny_unknown_fields)]
 pub struct Crashes {
     /// The members of the ELR whose logs may be short, because their brokers have crashed or an unclean election has made them
-    /// candidates. They lead only after a comparison of the logs.
+    /// candidates. They lead only after a comparison of the logs. One that leaves the ELR because it is damaged stays in this
+    /// list until there is a leader, so that the comparison waits for it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub untrusted: Vec<BrokerId>,
     /// The replicas that the last comparison has not shown to be a prefix of the elected log, usually because they were absent,

@@ -1,7 +1,7 @@
 //! Elections by the longest log, for partitions in which no running replica is known to have all acknowledged records: after
 //! a crash of all in-sync replicas (ADRs 0012 and 0024), and in an unclean election.
 //!
-//! The replicas collect each other's reports, and any of them passes them to the controller, which keeps no state for this.
+//! The replicas collect each other's reports. The one with the longest log passes them to the controller, which keeps no state for this.
 //! The replicas also decide how long to wait for [missing reports](awaited_replicas).
 
 use chronik_base_protocol::ids::{BrokerId, LeaderEpoch, Offset, TopicIdPartition};
@@ -32,15 +32,17 @@ pub struct Longest {
     pub must_start_at: Option<Offset>,
 }
 
-/// The replicas whose reports are missing and worth a limited wait: all candidates, and any other replica that runs.
+/// The replicas whose reports are missing and worth a limited wait: the candidates, those that have left the ELR
+/// because they are damaged, and any other replica that runs.
 pub fn awaited_replicas(image: &MetadataImage, p: &PartitionImage, reports: &[LogReport]) -> Vec<BrokerId> {
     if p.crashes.untrusted.is_empty() {
         return Vec::new();
     }
     let is_missing = |id: &BrokerId| reports.iter().all(|report| report.broker_id != *id);
+    let was_in_sync = |id: &BrokerId| p.is_candidate(*id) || p.crashes.untrusted.contains(id);
     // A broker that was removed from the cluster does not come back.
     let may_report =
-        |id: &BrokerId| is_active(image, *id) || (p.is_candidate(*id) && image.broker(*id).is_some());
+        |id: &BrokerId| is_active(image, *id) || (was_in_sync(id) && image.broker(*id).is_some());
     p.replicas.iter().copied().filter(may_report).filter(is_missing).collect()
 }
 

@@ -8,7 +8,8 @@ use chronik_logic_data::metadata::{AckRule, ConfigResource};
 use super::*;
 use crate::testing::{settled as settled_image, *};
 use crate::{
-    AckChange, Intent, IsrChange, Registration, change_isrs, fence_broker, give_up, incremental_alter_configs,
+    AckChange, Intent, IsrChange, Registration, change_isrs, fence_broker, give_up,
+    incremental_alter_configs, register_broker,
 };
 
 fn id_of(image: &MetadataImage) -> TopicIdPartition {
@@ -113,6 +114,19 @@ fn candidates_and_running_replicas_are_awaited() {
     assert_eq!(awaited(&stopped(&sole, 3), &[(1, 5)]), broker_ids(&[2]));
     assert_eq!(leader_of(&sole, &[(1, 5), (2, 6)]), Some(2), "it continues the candidate's log");
     assert_eq!(leader_of(&sole, &[(2, 6), (3, 6)]), None, "neither is known to have all committed records");
+}
+
+#[test]
+fn a_damaged_replica_is_awaited_between_its_registration_and_its_first_heartbeat() {
+    let image = after_power_failure(&[1, 2]);
+    let damaged = [(id_of(&image).topic_id, vec![0])].into();
+    let image =
+        apply(&image, &register_broker(&image, &Registration { damaged, ..registration(3) }).unwrap().0);
+    assert_eq!(partition(&image).elr, broker_ids(&[1, 2]));
+
+    let logs = ending_at(&image, &[(1, 5), (2, 5)]);
+    assert_eq!(awaited_replicas(&image, partition(&image), &logs), broker_ids(&[3]));
+    assert_eq!(partition(&after_comparison(&image, logs)).crashes.untrusted, broker_ids(&[2]));
 }
 
 #[test]

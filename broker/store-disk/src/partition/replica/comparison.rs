@@ -40,14 +40,14 @@ impl Comparison<'_> {
         let assignment = self.partition.assignment();
         let assignment = assignment.as_ref()?;
         let state = self.partition.state();
-        let report = || LogReport::of((assignment.queues.me, broker_epoch), &state.log);
+        let broker = (assignment.queues.me, broker_epoch);
 
         // A damaged replica says so, or the others would wait for it. Below the feature level, they would take it for intact.
         let is_damaged = state.log.is_incomplete() || matches!(state.closed(), Some(Closed::Fenced(_)));
         if is_damaged && assignment.queues.feature_level.load(Ordering::Relaxed) >= COMPARISON_LEVEL {
-            return Some(LogReport { is_damaged, ..report() });
+            return Some(LogReport::of_damaged(broker, &state.log));
         }
-        is_final(assignment, &state, epoch).then(report)
+        is_final(assignment, &state, epoch).then(|| LogReport::of(broker, &state.log))
     }
 
     /// Appends batches that continue this log, which was compared in `epoch`, and waits until they are flushed. Returns the new

@@ -307,8 +307,7 @@ impl Following<'_> {
             FetchResult::Records { .. } | FetchResult::Diverges { .. } => {
                 return tracing::info!(
                     partition,
-                    "truncating the log from offset {log_end} to {end} to match the leader; the removed records were \
-                     never committed"
+                    "truncating the log from offset {log_end} to {end} to match the leader"
                 );
             }
         };

@@ -366,7 +366,7 @@ fn a_replica_that_has_missed_the_comparison_and_moves_away_saves_what_follows_th
         storage.settle();
         storage.checkpoint(false).unwrap();
         assert_eq!(
-            (partition.state().log.log_end(), set_aside_values(&partition).concat()),
+            (partition.state().log.log_end(), storage.set_aside_values().concat()),
             (0, saved.to_owned())
         );
     }
