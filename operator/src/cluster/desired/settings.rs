@@ -13,11 +13,12 @@ use crate::crd::ChronikClusterSpec;
 use crate::crd::cluster::{Ack, Balance, Engine, Listener, ListenerType, Policy, Pool, WalProfile};
 
 /// Broker settings that can be changed without a restart. A test compares this list with the broker's own table.
-pub const LIVE_SETTINGS: [&str; 68] = [
+pub const LIVE_SETTINGS: [&str; 69] = [
     "chronik.balance",
     "chronik.balance.interval.ms",
     "chronik.balance.traffic.min.bytes.per.second",
     "chronik.compaction.replica.wait.ms",
+    "chronik.election.wait.ms",
     "chronik.group.memory.bytes",
     "chronik.metrics.lag.series.max",
     "chronik.partitions.per.broker.max",
