@@ -316,7 +316,7 @@ async fn every_call_responds_as_the_openapi_description_says() {
     let (address, _fixture) = with_broker().await;
     let (_, api) = call(address, "get", "/v1/openapi.json", "").await;
     let paths = api["paths"].as_object().unwrap();
-    assert_eq!(paths.len(), 31);
+    assert_eq!(paths.len(), 32);
     for (path, described) in paths {
         for method in ["get", "put", "post", "delete"] {
             let lease = call(address, "post", LEASE, HOLDER).await.1["number"].clone();
@@ -336,6 +336,7 @@ async fn every_call_responds_as_the_openapi_description_says() {
             );
             let request = match path.rsplit('/').next() {
                 Some("give-up") => r#"{"partitions":[]}"#,
+                Some("accept-loss") => r#"{"topic":"none","partition":0}"#,
                 Some("undelete") => r#"{"id":"none","name":"t"}"#,
                 _ => HOLDER,
             };
@@ -351,7 +352,10 @@ async fn every_call_responds_as_the_openapi_description_says() {
             } else if path.starts_with("/v1/links") {
                 // Links need real logs, which this broker does not have.
                 (503, "default")
-            } else if ["recopy", "undelete", "{topic}", "/v1/group"].iter().any(|end| path.ends_with(end)) {
+            } else if ["recopy", "accept-loss", "undelete", "{topic}", "/v1/group"]
+                .iter()
+                .any(|end| path.ends_with(end))
+            {
                 (404, "default")
             } else {
                 (200, "200")

@@ -193,7 +193,7 @@ mod tests {
                 ("group.version", 0, 1),
                 ("transaction.version", 0, 2),
                 ("eligible.leader.replicas.version", 0, 1),
-                ("chronik.version", 1, 14),
+                ("chronik.version", 1, 15),
                 ("share.version", 0, 2),
                 ("streams.version", 0, 1),
             ];
@@ -206,7 +206,7 @@ mod tests {
                 ("group.version", 1, 1),
                 ("transaction.version", 2, 2),
                 ("eligible.leader.replicas.version", 1, 1),
-                ("chronik.version", 14, 14),
+                ("chronik.version", 15, 15),
                 ("share.version", 2, 2),
                 ("streams.version", 1, 1),
             ];
