@@ -211,7 +211,7 @@ mod tests {
                 ("streams.version", 1, 1),
             ];
             assert_eq!(finalized, levels);
-            assert_eq!(response.finalized_features_epoch, 14);
+            assert_eq!(response.finalized_features_epoch, 15);
         }
     }
 
