@@ -82,12 +82,17 @@ fn run(data: &[u8]) {
     let mut file = [header.as_slice(), header.as_slice(), &groups].concat();
     file.truncate(file_bytes as usize);
     let mut replay = Replay::new(Checkpoint::default(), 100);
-    let recovered =
-        recover(&mut Memory(file), wal, Some(WalPosition(0).into()), PlantedBugs::default(), &mut |e| match e {
+    let recovered = recover(
+        &mut Memory(file),
+        wal,
+        Some(WalPosition(0).into()),
+        PlantedBugs::default(),
+        &mut |e| match e {
             Event::Group(group) => replay.group(&group, &mut |_| None, &mut &[][..]),
             Event::Hole(hole, remains) => replay.hole(hole, remains, &mut |_| None, &mut &[][..]),
-        })
-        .expect("the header is valid");
+        },
+    )
+    .expect("the header is valid");
     assert!(recovered.end.0 <= groups.len() as u64 || !recovered.holes.is_empty());
     replay.finish();
 }
