@@ -3,6 +3,7 @@
 mod arm64;
 mod charts;
 mod crash;
+mod definitions;
 mod dev_image;
 mod e2e;
 mod failover;
@@ -106,6 +107,8 @@ enum Task {
     Kernel(kernel::Args),
     /// Generate the tables in the READMEs of the charts, or check charts and documents.
     Charts(charts::Args),
+    /// Apply the CRDs and the examples to the API server of the oldest Kubernetes that the charts promise.
+    Definitions(definitions::Args),
     /// Test the alerts of the operator's chart with promtool.
     Alerts(monitoring::AlertsArgs),
     /// Test the status page in headless Chromium, and take its screenshot.
@@ -162,6 +165,7 @@ fn run(task: &Task) -> Result<()> {
         Task::Arm64(args) => arm64::run(&root, args),
         Task::Kernel(args) => kernel::run(&root, args),
         Task::Charts(args) => charts::run(&root, args),
+        Task::Definitions(args) => definitions::run(&root, args),
         Task::Alerts(args) => monitoring::alerts(&root, args),
         Task::Page(args) => monitoring::page(&root, args),
         Task::Fuzz(args) => fuzz::run(&root, args),

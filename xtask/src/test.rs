@@ -130,6 +130,7 @@ mod tests {
             "format",
             "build",
             "differential",
+            "definitions",
             "crash",
             "e2e",
             "clients",

@@ -37,10 +37,21 @@ pub const DOCKER_COMPOSE: Package = Package {
     sha256: "3e0d851dd1a79de75ae7b07d4821179dac2724d870a76b207a6832670bec1bc0",
     programs: &["docker-compose version"],
 };
+pub const ETCD: Package = Package {
+    file: "etcd-3.4.16-ha8f183a_0.tar.bz2",
+    sha256: "0ecaf7feef2caa0eb0d9f7fb5054c40a54d269167020ec870f8697617361e8a4",
+    programs: &["etcd --version"],
+};
 pub const HELM: Package = Package {
     file: "kubernetes-helm-3.19.0-h519d9b9_0.conda",
     sha256: "fe3c66055645592d83f85603ad03392cb1df5fa205786f6b3dd5e8548009a899",
     programs: &["helm version --short"],
+};
+/// The API server of the oldest Kubernetes that the charts' `kubeVersion` promises.
+pub const OLDEST_API_SERVER: Package = Package {
+    file: "kubernetes-server-1.31.4-h6d84b8b_0.conda",
+    sha256: "ff4ff75dcfa1b8642d89129c31eca5b10898364553d1e4a8815766a5e8a636f8",
+    programs: &["kube-apiserver --version"],
 };
 pub const SEAWEEDFS: Package = Package {
     file: "seaweedfs-4.18-hfc2019e_0.conda",
@@ -69,11 +80,7 @@ pub const KUBERNETES: [Package; 6] = [
         programs: &["kubectl version --client"],
     },
     HELM,
-    Package {
-        file: "etcd-3.4.16-ha8f183a_0.tar.bz2",
-        sha256: "0ecaf7feef2caa0eb0d9f7fb5054c40a54d269167020ec870f8697617361e8a4",
-        programs: &["etcd --version"],
-    },
+    ETCD,
     Package {
         file: "coredns-1.8.4-ha8f183a_0.tar.bz2",
         sha256: "c08a38880c25d4e5ac2be81f308530d3be55a25b7ee6cbeea67552a449273c7e",

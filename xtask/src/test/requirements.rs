@@ -5,7 +5,9 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Result, bail, ensure};
-use chronik_rig::conda::{ACTIONLINT, CARGO_DENY, DOCKER_COMPOSE, HELM, KUBERNETES, Package, SEAWEEDFS};
+use chronik_rig::conda::{
+    ACTIONLINT, CARGO_DENY, DOCKER_COMPOSE, ETCD, HELM, KUBERNETES, OLDEST_API_SERVER, Package, SEAWEEDFS,
+};
 use chronik_rig::level::Level;
 use chronik_rig::system::{
     DOWNLOADS, GO, JAVA, KCAT, KEYTOOL, Missing, NAMESPACES, NODES, OPENSSL, PYTHON_VENV, Program, on_path,
@@ -61,6 +63,7 @@ fn programs(step: &Step, level: Level) -> Vec<Program> {
         "fuzz" | "fuzzers" => vec![("g++", "g++")],
         "counts" => vec![("valgrind", "valgrind"), ("perl", "perl")],
         "alerts" => [&DOWNLOADS[..], &[("promtool", "prometheus")]].concat(),
+        "definitions" => [&DOWNLOADS[..], &[OPENSSL]].concat(),
         "deny" => DOWNLOADS.to_vec(),
         _ => Vec::new(),
     }
@@ -70,6 +73,7 @@ fn packages(step: &Step) -> &'static [Package] {
     match step.name {
         "tier" => &[SEAWEEDFS],
         "e2e" => &KUBERNETES,
+        "definitions" => &[OLDEST_API_SERVER, ETCD],
         "image" => &[DOCKER_COMPOSE],
         "deny" => &[CARGO_DENY],
         "lints" => &[ACTIONLINT, HELM],

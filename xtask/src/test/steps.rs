@@ -17,7 +17,7 @@ use crate::{cargo, programs};
 /// In the order in which they start. Kubernetes and Kafka's clients come last: their sessions and retries go by the clock, and by
 /// then the side lane is nearly done.
 #[rustfmt::skip]
-pub static STEPS: [Step; 33] = [
+pub static STEPS: [Step; 34] = [
     step("format", "rustfmt finds nothing to change", Push, Main, &[], format),
     step("build", "builds the programs without optimisation", Push, Main, &[], build),
     step("broker", "builds the optimised broker, simulator and crash tests", Full, Side, &[], broker),
@@ -30,6 +30,7 @@ pub static STEPS: [Step; 33] = [
     step("compare", "compaction keeps what Kafka's own cleaner keeps", Full, Main, &["build"], compare),
     step("mirror", "MirrorMaker copies topics from Kafka and back", Full, Main, &["build"], mirror),
     step("harness", "unit tests of the programs that test", Full, Main, &["build"], harness),
+    step("definitions", "the oldest promised Kubernetes accepts the CRDs and the examples", Push, Main, &[], definitions),
     step("alerts", "the chart's alerts fire when they should", Nightly, Main, &[], alerts),
 
     step("crash", "kill, power loss and faults against the real broker", Push, Main, &["build", "broker"], crash),
@@ -235,6 +236,10 @@ fn lifecycle(shell: &Shell<'_>) -> Result<()> {
 /// Skips itself without root and cgroups, unless CHRONIK_E2E=required.
 fn memory(shell: &Shell<'_>) -> Result<()> {
     with_programs(shell, "memory", &["--minutes", "2", "--scale", "10", "--set", "chronik.worker.threads=64"])
+}
+
+fn definitions(shell: &Shell<'_>) -> Result<()> {
+    xtask(shell, &["definitions"])
 }
 
 fn alerts(shell: &Shell<'_>) -> Result<()> {
