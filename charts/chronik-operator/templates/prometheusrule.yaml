@@ -35,8 +35,9 @@ spec:
             summary: The Chronik operator repeatedly fails to reconcile objects of kind {{ "{{ $labels.kind }}" }}.
             description: See the operator's log and the conditions of the objects for the reason.
         # The label `namespace` is that of the cluster, as in the alerts of its brokers.
+        # During a restart or a copy, a cluster is available but not ready. It becomes degraded if the progress stops.
         - alert: ChronikClusterNotReady
-          expr: max by (cluster_namespace, broker_cluster) (chronik_operator_cluster_condition{condition="Ready"}) == 0
+          expr: max by (cluster_namespace, broker_cluster) (chronik_operator_cluster_condition{condition="Ready"}) == 0 unless (max by (cluster_namespace, broker_cluster) (chronik_operator_cluster_condition{condition="Available"}) == 1 and max by (cluster_namespace, broker_cluster) (chronik_operator_cluster_condition{condition="Degraded"}) == 0)
           for: 10m
           labels:
             severity: critical
@@ -53,14 +54,16 @@ spec:
           annotations:
             summary: "The Chronik cluster {{ "{{ $labels.cluster_namespace }}" }}/{{ "{{ $labels.broker_cluster }}" }} stays degraded."
             description: "`kubectl -n {{ "{{ $labels.cluster_namespace }}" }} describe chronikcluster {{ "{{ $labels.broker_cluster }}" }}` gives the reason in the condition Degraded."
+        # Without the label `reason`, since each change of it would begin the 15 minutes again.
         - alert: ChronikTopicNotReady
-          expr: sum by (namespace) (chronik_operator_topics{state="not_ready"}) > 0
+          expr: max by (cluster_namespace, broker_cluster, name) (chronik_operator_topic_not_ready) == 1
           for: 15m
           labels:
             severity: warning
+            namespace: "{{ "{{ $labels.cluster_namespace }}" }}"
           annotations:
-            summary: "{{ "{{ $value }}" }} Chronik topic(s) are not ready."
-            description: "Run `kubectl get chroniktopics -A` to find them. The message of the condition Ready gives the reason."
+            summary: "The Chronik topic {{ "{{ $labels.cluster_namespace }}" }}/{{ "{{ $labels.name }}" }} is not ready."
+            description: "`kubectl -n {{ "{{ $labels.cluster_namespace }}" }} describe chroniktopic {{ "{{ $labels.name }}" }}` gives the reason in the condition Ready."
         - alert: ChronikUserNotReady
           expr: sum by (namespace) (chronik_operator_users{state="not_ready"}) > 0
           for: 15m

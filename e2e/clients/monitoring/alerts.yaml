@@ -332,6 +332,87 @@ tests:
               summary: The Chronik cluster test/main is not ready.
               description: "`kubectl -n test describe chronikcluster main` gives the reason in the condition Ready."
 
+  - name: a restart pages only after it has stalled
+    interval: 1m
+    input_series:
+      - series: chronik_operator_cluster_condition{namespace="chronik-system",cluster_namespace="shop",broker_cluster="moving",condition="Ready"}
+        values: 0+0x60
+      - series: chronik_operator_cluster_condition{namespace="chronik-system",cluster_namespace="shop",broker_cluster="moving",condition="Available"}
+        values: 1+0x60
+      - series: chronik_operator_cluster_condition{namespace="chronik-system",cluster_namespace="shop",broker_cluster="moving",condition="Degraded"}
+        values: 0+0x60
+      - series: chronik_operator_cluster_condition{namespace="chronik-system",cluster_namespace="shop",broker_cluster="stalled",condition="Ready"}
+        values: 0+0x60
+      - series: chronik_operator_cluster_condition{namespace="chronik-system",cluster_namespace="shop",broker_cluster="stalled",condition="Available"}
+        values: 1+0x60
+      - series: chronik_operator_cluster_condition{namespace="chronik-system",cluster_namespace="shop",broker_cluster="stalled",condition="Degraded"}
+        values: 0+0x39 1+0x20
+    alert_rule_test:
+      - { eval_time: 49m, alertname: ChronikClusterNotReady }
+      - eval_time: 50m
+        alertname: ChronikClusterNotReady
+        exp_alerts:
+          - exp_labels: { severity: critical, namespace: shop, cluster_namespace: shop, broker_cluster: stalled }
+            exp_annotations:
+              summary: The Chronik cluster shop/stalled is not ready.
+              description: "`kubectl -n shop describe chronikcluster stalled` gives the reason in the condition Ready."
+
+  - name: a cluster that is not available pages without being degraded, also beside a namesake that restarts
+    interval: 1m
+    input_series:
+      - series: chronik_operator_cluster_condition{namespace="chronik-system",cluster_namespace="shop",broker_cluster="main",condition="Ready"}
+        values: 0+0x20
+      - series: chronik_operator_cluster_condition{namespace="chronik-system",cluster_namespace="shop",broker_cluster="main",condition="Available"}
+        values: 0+0x20
+      - series: chronik_operator_cluster_condition{namespace="chronik-system",cluster_namespace="shop",broker_cluster="main",condition="Degraded"}
+        values: 0+0x20
+      - series: chronik_operator_cluster_condition{namespace="chronik-system",cluster_namespace="test",broker_cluster="main",condition="Ready"}
+        values: 0+0x20
+      - series: chronik_operator_cluster_condition{namespace="chronik-system",cluster_namespace="test",broker_cluster="main",condition="Available"}
+        values: 1+0x20
+      - series: chronik_operator_cluster_condition{namespace="chronik-system",cluster_namespace="test",broker_cluster="main",condition="Degraded"}
+        values: 0+0x20
+    alert_rule_test:
+      - { eval_time: 9m, alertname: ChronikClusterNotReady }
+      - eval_time: 10m
+        alertname: ChronikClusterNotReady
+        exp_alerts:
+          - exp_labels: { severity: critical, namespace: shop, cluster_namespace: shop, broker_cluster: main }
+            exp_annotations:
+              summary: The Chronik cluster shop/main is not ready.
+              description: "`kubectl -n shop describe chronikcluster main` gives the reason in the condition Ready."
+
+  - name: each failing topic has its alert, although its reason changes
+    interval: 1m
+    input_series:
+      - series: chronik_operator_topic_not_ready{namespace="chronik-system",cluster_namespace="shop",broker_cluster="main",name="orders",reason="ClusterNotReady"}
+        values: 1+0x9 stale
+      - series: chronik_operator_topic_not_ready{namespace="chronik-system",cluster_namespace="shop",broker_cluster="main",name="orders",reason="TooManyPartitions"}
+        values: _x10 1+0x10
+      - series: chronik_operator_topic_not_ready{namespace="chronik-system",cluster_namespace="shop",broker_cluster="main",name="payments",reason="Conflict"}
+        values: 1+0x20
+      - series: chronik_operator_topic_not_ready{namespace="chronik-system",cluster_namespace="shop",broker_cluster="main",name="mended",reason="ClusterNotReady"}
+        values: 1+0x12 stale
+      - series: chronik_operator_topic_not_ready{namespace="chronik-system",cluster_namespace="test",broker_cluster="main",name="orders",reason="TopicExists"}
+        values: 1+0x20
+    alert_rule_test:
+      - { eval_time: 14m, alertname: ChronikTopicNotReady }
+      - eval_time: 15m
+        alertname: ChronikTopicNotReady
+        exp_alerts:
+          - exp_labels: { severity: warning, namespace: shop, cluster_namespace: shop, broker_cluster: main, name: orders }
+            exp_annotations:
+              summary: The Chronik topic shop/orders is not ready.
+              description: "`kubectl -n shop describe chroniktopic orders` gives the reason in the condition Ready."
+          - exp_labels: { severity: warning, namespace: shop, cluster_namespace: shop, broker_cluster: main, name: payments }
+            exp_annotations:
+              summary: The Chronik topic shop/payments is not ready.
+              description: "`kubectl -n shop describe chroniktopic payments` gives the reason in the condition Ready."
+          - exp_labels: { severity: warning, namespace: test, cluster_namespace: test, broker_cluster: main, name: orders }
+            exp_annotations:
+              summary: The Chronik topic test/orders is not ready.
+              description: "`kubectl -n test describe chroniktopic orders` gives the reason in the condition Ready."
+
   - name: partitions at risk, which every broker counts
     interval: 1m
     input_series:

@@ -36,13 +36,15 @@ const PROGRAMS: [Program; 2] = [
 
 const RULES: &str = "charts/chronik-operator/templates/prometheusrule.yaml";
 const DASHBOARD: &str = "charts/chronik-operator/files/dashboards/chronik.json";
-/// A broker has these only with TLS, while it coordinates a group, or with a link.
-const OCCASIONAL: [&str; 5] = [
+/// A broker has these only with TLS, while it coordinates a group, or with a link. The operator has the last one
+/// only while a topic is not ready.
+const OCCASIONAL: [&str; 6] = [
     "chronik_tls_certificate_expiry_timestamp_seconds",
     "chronik_consumer_group_lag_seconds",
     "chronik_link_lag_seconds",
     "chronik_link_problems",
     "chronik_link_warnings",
+    "chronik_operator_topic_not_ready",
 ];
 
 /// Returns the number of checked metrics, and all problems.
