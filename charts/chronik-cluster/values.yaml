@@ -110,7 +110,7 @@ balance: ""
 
 # -- Listeners for Kafka clients. At least one must be of type `internal`; the other types are `nodeport`, `loadbalancer`,
 # `clusterip`, `tlsroute`, `ingress` and `route`. Further fields: `tls`, `authentication`, `bootstrapHost`, `parentRefs`, `ingressClassName`,
-# `hostTemplate`, `portTemplate`, `bootstrapNodePort`, `firstNodePort`,
+# `hostTemplate`, `portTemplate`, `bootstrapNodePort`, `firstNodePort`, `externalTrafficPolicy`,
 # `bootstrapAnnotations`, `brokerAnnotations`, `loadBalancerClass`, `loadBalancerSourceRanges`, `networkPolicyPeers`.
 listeners:
   - name: internal
