@@ -1,4 +1,4 @@
-# A cluster with a listener for clients outside Kubernetes, through a port of each broker's node. Replace the host name,
+# A cluster with a listener for clients outside Kubernetes, through a node port for each broker. Replace the host name,
 # or remove hostTemplate: a broker then advertises the external address of its node or, if there is none, the internal
 # one.
 apiVersion: chronik.io/v1alpha1
@@ -20,6 +20,8 @@ spec:
     - name: external
       port: 9094
       type: nodeport
+      # These names may lead to any node, but the brokers do not see the addresses of their clients. If you need those,
+      # add `externalTrafficPolicy: Local`, and let each name lead to its broker's node.
       hostTemplate: kafka-{brokerId}.example.com
       # Bootstrap server: kafka-0.example.com:32094. Without the port numbers, Kubernetes assigns ports.
       bootstrapNodePort: 32094

@@ -146,7 +146,8 @@ rollout:
   # Default: at any time.
   maintenanceWindows: []
 # -- What happens to a broker whose volumes were on a lost node: whether to `replace` the volumes (default: true), `after` what time (`10m`),
-# and whether also for a cluster's only broker (`allowUnreplicatedLoss`: false).
+# and whether also for a cluster's only broker (`allowUnreplicatedLoss`: false). The last also lets a cluster that has lost all its
+# disks start again, empty and with a new id.
 onNodeLost: {}
 disruptionBudget:
   # -- Create a PodDisruptionBudget. Without it, node drains evict brokers even if that makes partitions unavailable.
