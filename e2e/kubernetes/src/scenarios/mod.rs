@@ -12,6 +12,7 @@ mod hygiene;
 mod install;
 mod large_kubernetes;
 mod lockdown;
+mod losses;
 mod mending;
 mod node_pools;
 mod operations;
@@ -85,7 +86,7 @@ macro_rules! scenario {
 const SHORT: usize = 11;
 
 /// All scenarios, in the order in which they run. Those that start further nodes come late.
-pub const ALL: [Scenario; 30] = [
+pub const ALL: [Scenario; 31] = [
     scenario!(install, "both charts by helm; clients inside and outside; helm test"),
     scenario!(profiles, "WAL profiles of topics and clusters change live; another cluster notices nothing"),
     scenario!(disturbances, "restarts, a killed pod, a killed node, a killed operator, under load"),
@@ -101,6 +102,7 @@ pub const ALL: [Scenario; 30] = [
         conditions,
         "conditions during a creation, with an unready sidecar and with dead nodes; tools in a pod"
     ),
+    scenario!(losses, "node ports behind one address; the StatefulSet is deleted, and then all disks"),
     scenario!(recovery, "a new broker takes the node of an old one; two of three nodes are lost"),
     scenario!(shared_nodes, "three nodes with two brokers each: a drain and a lost node, under load"),
     scenario!(restore, "a cluster with a tier is deleted under load, and restored from YAML alone"),

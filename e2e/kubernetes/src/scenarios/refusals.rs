@@ -35,7 +35,7 @@ pub async fn run(stage: &Stage, figures: &Figures) -> Result<()> {
     let clusters: &[Case] = &[
         ("/spec/pools/0/storage/size", "the unit has no B", json!("20GB")),
         ("/spec/pools/0/resources/requests/memory", "requests.memory: Invalid value", json!("2GB")),
-        ("/spec/pools/0/resources/limits", "such as 512Mi or 2Gi", json!({"memory": "2GB"})),
+        ("/spec/pools/0/resources/limits", "should match", json!({"memory": "2GB"})),
         ("/spec/pools/0/storage/claimMetadata", "a key must look like", json!({"labels": {"a b": "c"}})),
         ("/spec/secretMetadata", "reserved for the operator", json!({"labels": {"chronik.io/cluster": "a"}})),
         ("/spec/config", "spec.config.log: Too many", json!({"log": {"retention.ms": 1}})),

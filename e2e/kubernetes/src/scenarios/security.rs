@@ -53,6 +53,7 @@ pub async fn run(stage: &Stage, figures: &Figures) -> Result<()> {
     cluster.still_runs(&before).await?;
     if stage.full {
         own_certificate(cluster).await?;
+        renewal_without_names(cluster, figures).await?;
         cluster.still_runs(&before).await?;
         cluster.change(Change::Config).await?;
         cluster.wait_replaced(&before).await?;
@@ -254,19 +255,48 @@ async fn own_certificate(cluster: Cluster<'_>) -> Result<()> {
     listeners[1]["tls"] = json!({"secretName": "own"});
     cluster.patch(json!({"listeners": listeners})).await?;
     wait_unusable(cluster, "Secret own: it does not exist").await?;
-    let both = cluster.stage.secret(NAMESPACE, "secure-certificates", "listener-internal.pem").await?;
-    let (certificate, key) = both.split_at(both.rfind("-----BEGIN").context("no key")?);
-    let secret = json!({
-        "apiVersion": "v1", "kind": "Secret", "metadata": {"name": "own", "namespace": NAMESPACE},
-        "type": "kubernetes.io/tls", "stringData": {"tls.crt": certificate, "tls.key": key},
-    });
-    cluster.stage.apply(&secret).await?;
+    provide_certificate_of(cluster, "internal").await?;
     cluster.wait_ready().await?;
     until("the certificate of the Secret", LIMIT, || async {
         ensure!(served(cluster, &[9092, 9093]).await?.len() == 1, "another one is shown");
         Ok(())
     })
     .await
+}
+
+/// Copies the certificate that the operator has issued for a listener into the Secret `own`.
+async fn provide_certificate_of(cluster: Cluster<'_>, listener: &str) -> Result<()> {
+    let both = listener_file(cluster, listener).await?;
+    let (certificate, key) = both.split_at(both.rfind("-----BEGIN").context("no key")?);
+    let secret = json!({
+        "apiVersion": "v1", "kind": "Secret", "metadata": {"name": "own", "namespace": NAMESPACE},
+        "type": "kubernetes.io/tls", "stringData": {"tls.crt": certificate, "tls.key": key},
+    });
+    cluster.stage.apply(&secret).await
+}
+
+/// The certificate and the key that the brokers load for a listener.
+async fn listener_file(cluster: Cluster<'_>, listener: &str) -> Result<String> {
+    cluster.stage.secret(NAMESPACE, "secure-certificates", &format!("listener-{listener}.pem")).await
+}
+
+/// A renewed certificate that lacks the brokers' names is reported, and does not replace the one that has them.
+async fn renewal_without_names(cluster: Cluster<'_>, figures: &Figures) -> Result<()> {
+    let (file, shown) = (listener_file(cluster, "mutual").await?, served(cluster, &[9093]).await?);
+
+    // The certificate of a nodeport listener is for the nodes, not for the pods.
+    provide_certificate_of(cluster, "outside").await?;
+    let host = format!("secure-main-0.secure-brokers.{NAMESPACE}.svc");
+    let message = cluster.wait_degraded("SecretUnusable", &host).await?;
+    cluster.wait_reconciliations(2).await?;
+    ensure!(listener_file(cluster, "mutual").await? == file, "the brokers' Secret has the new certificate");
+    ensure!(served(cluster, &[9093]).await? == shown, "the brokers show the new certificate");
+    figures.add(format!("a renewal without the brokers' names is not served: {message}"));
+
+    provide_certificate_of(cluster, "internal").await?;
+    let degraded = condition(&cluster.wait_ready().await?, "Degraded");
+    ensure!(degraded.status == "False", "Degraded is {degraded}");
+    Ok(())
 }
 
 /// The listener for certificates trusts the authority in a Secret, by which `unknown_clients` was refused.
