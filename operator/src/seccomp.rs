@@ -144,5 +144,12 @@ mod tests {
         for refused in ["mount", "ptrace", "bpf", "unshare", "setns", "keyctl", "init_module", "kexec_load"] {
             assert!(!allowed.contains(&refused), "{refused}");
         }
+
+        // Unix, IPv4, IPv6 and netlink, by which the resolver finds the pod's addresses.
+        let for_sockets = profile["syscalls"].as_array().unwrap().iter().filter(|rule| {
+            rule["names"].as_array().unwrap().iter().any(|name| name == "socket" || name == "socketcall")
+        });
+        let family = |value| serde_json::json!([{"index": 0, "value": value, "op": "SCMP_CMP_EQ"}]);
+        assert_eq!(Vec::from_iter(for_sockets.map(|rule| rule["args"].clone())), [1, 2, 10, 16].map(family));
     }
 }
