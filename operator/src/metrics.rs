@@ -12,7 +12,8 @@ use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::Registry;
 
-use crate::crd::{ChronikCluster, conditions};
+use crate::crd::{ChronikCluster, ChronikTopic, conditions};
+use crate::dependent::Dependent;
 use crate::restart_cause::Cause;
 
 type Labels = Vec<(&'static str, &'static str)>;
@@ -29,6 +30,7 @@ pub struct Metrics {
     clusters: Family<Labels, Gauge>,
     cluster_conditions: Family<[(&'static str, String); 3], Gauge>,
     topics: Family<Labels, Gauge>,
+    unready_topics: Family<[(&'static str, String); 4], Gauge>,
     users: Family<Labels, Gauge>,
     links: Family<Labels, Gauge>,
     broker_calls: Family<Labels, Counter>,
@@ -46,6 +48,7 @@ impl Default for Metrics {
             clusters: Family::default(),
             cluster_conditions: Family::default(),
             topics: Family::default(),
+            unready_topics: Family::default(),
             users: Family::default(),
             links: Family::default(),
             broker_calls: Family::default(),
@@ -73,6 +76,8 @@ impl Metrics {
         let help = "Whether a condition of a ChronikCluster is true";
         registry.register("cluster_condition", help, self.cluster_conditions.clone());
         registry.register("topics", "ChronikTopic objects by state", self.topics.clone());
+        let help = "1 for each ChronikTopic that is not ready, with the reason";
+        registry.register("topic_not_ready", help, self.unready_topics.clone());
         registry.register("users", "ChronikUser objects by state", self.users.clone());
         registry.register("links", "ChronikLink objects by state", self.links.clone());
         registry.register("broker_calls", "Calls to brokers by result", self.broker_calls.clone());
@@ -89,6 +94,7 @@ impl Metrics {
         self.leader.set(i64::from(is_leader));
         if !is_leader {
             self.cluster_conditions.clear();
+            self.unready_topics.clear();
             for objects in [&self.clusters, &self.topics, &self.users, &self.links] {
                 objects.clear();
             }
@@ -111,7 +117,9 @@ impl Metrics {
         let mut not_ready = 0;
         for cluster in clusters {
             let all = cluster.status.as_ref().map(|status| status.conditions.as_slice()).unwrap_or_default();
-            for condition in ["Ready", "Degraded"] {
+            // Until a broker has responded, it is unknown whether a cluster is redundant.
+            let redundant = all.iter().find(|condition| condition.type_ == "Redundant").map(|_| "Redundant");
+            for condition in ["Ready", "Available", "Degraded"].into_iter().chain(redundant) {
                 // Prometheus sets the label `namespace` to the operator's namespace, so the cluster's needs another label.
                 let labels = [
                     ("cluster_namespace", cluster.namespace().unwrap_or_default()),
@@ -136,6 +144,22 @@ impl Metrics {
     pub fn topics(&self, ready: i64, not_ready: i64) {
         self.topics.get_or_create(&vec![("state", "ready")]).set(ready);
         self.topics.get_or_create(&vec![("state", "not_ready")]).set(not_ready);
+    }
+
+    /// Publishes which of these topics are not ready, and forgets all others.
+    pub fn unready_topics(&self, topics: &[Arc<ChronikTopic>]) {
+        // A scrape in between would miss a series.
+        let _registry = lock(&self.registry);
+        self.unready_topics.clear();
+        for topic in topics.iter().filter(|topic| !conditions::is_true(topic.conditions(), "Ready")) {
+            let labels = [
+                ("cluster_namespace", topic.namespace().unwrap_or_default()),
+                ("broker_cluster", topic.cluster().to_string()),
+                ("name", topic.name_any()),
+                ("reason", topic.ready_reason().unwrap_or("Unknown").to_string()),
+            ];
+            self.unready_topics.get_or_create(&labels).set(1);
+        }
     }
 
     pub fn users(&self, ready: i64, not_ready: i64) {
@@ -187,6 +211,18 @@ mod tests {
         Arc::new(cluster)
     }
 
+    fn topic(name: &str, ready: &str) -> Arc<ChronikTopic> {
+        let condition = serde_json::json!({
+            "type": "Ready", "status": ready, "reason": "Refused", "message": "", "lastTransitionTime": "2026-01-01T00:00:00Z"
+        });
+        let topic = serde_json::json!({
+            "metadata": {"name": name, "namespace": "shop"},
+            "spec": {"clusterRef": {"name": "a"}, "partitions": 1},
+            "status": {"conditions": [condition]},
+        });
+        Arc::new(serde_json::from_value(topic).unwrap())
+    }
+
     #[test]
     fn metrics_have_their_documented_names() {
         let metrics = Metrics::default();
@@ -196,6 +232,8 @@ mod tests {
         metrics
             .clusters([cluster("a", "Ready"), cluster("b", "Ready"), cluster("c", "Degraded")].into_iter());
         metrics.topics(5, 0);
+        metrics.unready_topics(&[topic("deleted", "False")]);
+        metrics.unready_topics(&[topic("orders", "True"), topic("payments", "False")]);
         metrics.broker_call("identity", "ok");
         metrics.pod_deleted("config");
         metrics.watch_failed("ChronikTopic");
@@ -208,7 +246,9 @@ mod tests {
             "chronik_operator_clusters{state=\"not_ready\"} 1",
             r#"chronik_operator_cluster_condition{cluster_namespace="shop",broker_cluster="a",condition="Degraded"} 0"#,
             r#"chronik_operator_cluster_condition{cluster_namespace="shop",broker_cluster="c",condition="Degraded"} 1"#,
+            r#"chronik_operator_cluster_condition{cluster_namespace="shop",broker_cluster="c",condition="Available"} 0"#,
             "chronik_operator_topics{state=\"ready\"} 5",
+            r#"chronik_operator_topic_not_ready{cluster_namespace="shop",broker_cluster="a",name="payments",reason="Refused"} 1"#,
             "chronik_operator_broker_calls_total{call=\"identity\",result=\"ok\"} 1",
             "chronik_operator_pods_deleted_total{reason=\"config\"} 1",
             "chronik_operator_watch_failures_total{kind=\"ChronikTopic\"} 1",
@@ -216,7 +256,12 @@ mod tests {
         ] {
             assert!(text.contains(line), "{line} is not in\n{text}");
         }
-        assert!(!text.contains("broker_cluster=\"deleted\""), "{text}");
+        assert!(
+            ["\"deleted\"", "\"orders\"", "Redundant"].iter().all(|absent| !text.contains(absent)),
+            "{text}"
+        );
+        metrics.clusters([cluster("a", "Redundant")].into_iter());
+        assert!(metrics.encode().unwrap().contains(r#"broker_cluster="a",condition="Redundant"} 1"#));
 
         metrics.set_leader(false);
         let text = metrics.encode().unwrap();

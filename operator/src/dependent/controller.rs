@@ -94,7 +94,7 @@ impl Permits {
     }
 }
 
-/// Updates the metric with the number of ready and other objects.
+/// Updates the metrics that tell which objects are ready.
 async fn update_gauge<K: Dependent>(ctx: &Context, stores: &[Store<K>]) {
     let mut ticks = tokio::time::interval(SHORT_DELAY);
     loop {
@@ -103,6 +103,7 @@ async fn update_gauge<K: Dependent>(ctx: &Context, stores: &[Store<K>]) {
         let ready = all.iter().filter(|object| conditions::is_true(object.conditions(), "Ready")).count();
         let number = |count: usize| i64::try_from(count).unwrap_or(i64::MAX);
         K::count(&ctx.metrics, number(ready), number(all.len() - ready));
+        K::name_failures(&ctx.metrics, &all);
     }
 }
 

@@ -8,6 +8,7 @@ mod triggers;
 mod verdict;
 
 use std::fmt::Debug;
+use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
@@ -48,6 +49,9 @@ pub trait Dependent:
 
     /// Sets the metric with the number of objects.
     fn count(metrics: &Metrics, ready: i64, not_ready: i64);
+
+    /// Sets the metrics that name single objects.
+    fn name_failures(_metrics: &Metrics, _all: &[Arc<Self>]) {}
 
     /// One reconciliation, including the status. `None`: the object can be deleted now.
     fn reconcile(

@@ -14,6 +14,8 @@ mod status;
 #[cfg(test)]
 pub(crate) mod tests;
 
+use std::sync::Arc;
+
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 
 use self::act::{Outcome, Work, carry_out, update_status};
@@ -45,6 +47,10 @@ impl Dependent for ChronikTopic {
 
     fn count(metrics: &Metrics, ready: i64, not_ready: i64) {
         metrics.topics(ready, not_ready);
+    }
+
+    fn name_failures(metrics: &Metrics, all: &[Arc<Self>]) {
+        metrics.unready_topics(all);
     }
 
     async fn reconcile(self, scope: &Scope) -> Result<Option<Verdict>, ReconcileError> {
