@@ -325,6 +325,16 @@ spec:
                       description: Annotations of each broker's Service. `{brokerId}` is replaced in the values.
                       maxProperties: 32
                       type: object
+                    externalTrafficPolicy:
+                      description: |-
+                        The `externalTrafficPolicy` of each broker's Service. With `Local`, brokers see the addresses of their clients, but a node
+                        port answers only on its broker's node. Default: `Local`, except for node ports whose `hostTemplate` lacks `{nodeAddress}`.
+                      enum:
+                      - Local
+                      - Cluster
+                      - null
+                      nullable: true
+                      type: string
                     firstNodePort:
                       description: |-
                         Node port of the broker `status.firstBrokerId`; each other broker gets this port plus the difference of their ids.
@@ -585,6 +595,8 @@ spec:
                     rule: '!(self.type in [''ingress'', ''route'', ''tlsroute'']) || (dyn(self).?tls.orValue(false) != false && has(self.bootstrapHost) && has(self.hostTemplate) && self.hostTemplate.contains(''{brokerId}'') && !self.hostTemplate.contains(''{nodeAddress}''))'
                   - message: ingressClassName can only be set for listeners of type ingress, and bootstrapHost for ingress, route and tlsroute
                     rule: self.type == 'ingress' || (!has(self.ingressClassName) && (self.type in ['route', 'tlsroute'] || !has(self.bootstrapHost)))
+                  - message: externalTrafficPolicy can only be set for listeners of type nodeport or loadbalancer
+                    rule: self.type in ['nodeport', 'loadbalancer'] || !has(self.externalTrafficPolicy)
                   - message: parentRefs must be set for listeners of type tlsroute, and only for them
                     rule: (self.type == 'tlsroute') == has(self.parentRefs)
                 maxItems: 8
@@ -639,7 +651,9 @@ spec:
                     type: string
                   allowUnreplicatedLoss:
                     default: false
-                    description: Also replace the disk of a cluster's only broker. It starts without its topics and records.
+                    description: |-
+                      Also replace the disk of a cluster's only broker, and start again if no broker has a disk left. The cluster then has a new
+                      id, and none of its topics and records.
                     type: boolean
                   replace:
                     default: true
@@ -1743,21 +1757,17 @@ spec:
                                         description: Such as 2, 0.5 or 500m.
                                         x-kubernetes-preserve-unknown-fields: true
                                       ephemeral-storage:
+                                        description: 'A size such as 512Mi or 2Gi: the unit has no B.'
                                         maxLength: 64
                                         nullable: true
+                                        pattern: ^[-+]?([0-9]+(\.[0-9]*)?|\.[0-9]+)([KMGTPE]i|[numkMGTPE]|[eE][-+]?[0-9]+)?$
                                         x-kubernetes-int-or-string: true
-                                        x-kubernetes-validations:
-                                        - message: 'must be a size such as 512Mi or 2Gi: the unit has no B'
-                                          optionalOldSelf: true
-                                          rule: type(self) == int || isQuantity(self) || (oldSelf.hasValue() && oldSelf.value() == self)
                                       memory:
+                                        description: 'A size such as 512Mi or 2Gi: the unit has no B.'
                                         maxLength: 64
                                         nullable: true
+                                        pattern: ^[-+]?([0-9]+(\.[0-9]*)?|\.[0-9]+)([KMGTPE]i|[numkMGTPE]|[eE][-+]?[0-9]+)?$
                                         x-kubernetes-int-or-string: true
-                                        x-kubernetes-validations:
-                                        - message: 'must be a size such as 512Mi or 2Gi: the unit has no B'
-                                          optionalOldSelf: true
-                                          rule: type(self) == int || isQuantity(self) || (oldSelf.hasValue() && oldSelf.value() == self)
                                     type: object
                                     x-kubernetes-preserve-unknown-fields: true
                                   requests:
@@ -1766,21 +1776,17 @@ spec:
                                         description: Such as 2, 0.5 or 500m.
                                         x-kubernetes-preserve-unknown-fields: true
                                       ephemeral-storage:
+                                        description: 'A size such as 512Mi or 2Gi: the unit has no B.'
                                         maxLength: 64
                                         nullable: true
+                                        pattern: ^[-+]?([0-9]+(\.[0-9]*)?|\.[0-9]+)([KMGTPE]i|[numkMGTPE]|[eE][-+]?[0-9]+)?$
                                         x-kubernetes-int-or-string: true
-                                        x-kubernetes-validations:
-                                        - message: 'must be a size such as 512Mi or 2Gi: the unit has no B'
-                                          optionalOldSelf: true
-                                          rule: type(self) == int || isQuantity(self) || (oldSelf.hasValue() && oldSelf.value() == self)
                                       memory:
+                                        description: 'A size such as 512Mi or 2Gi: the unit has no B.'
                                         maxLength: 64
                                         nullable: true
+                                        pattern: ^[-+]?([0-9]+(\.[0-9]*)?|\.[0-9]+)([KMGTPE]i|[numkMGTPE]|[eE][-+]?[0-9]+)?$
                                         x-kubernetes-int-or-string: true
-                                        x-kubernetes-validations:
-                                        - message: 'must be a size such as 512Mi or 2Gi: the unit has no B'
-                                          optionalOldSelf: true
-                                          rule: type(self) == int || isQuantity(self) || (oldSelf.hasValue() && oldSelf.value() == self)
                                     type: object
                                     x-kubernetes-preserve-unknown-fields: true
                                 type: object
@@ -2631,21 +2637,17 @@ spec:
                                         description: Such as 2, 0.5 or 500m.
                                         x-kubernetes-preserve-unknown-fields: true
                                       ephemeral-storage:
+                                        description: 'A size such as 512Mi or 2Gi: the unit has no B.'
                                         maxLength: 64
                                         nullable: true
+                                        pattern: ^[-+]?([0-9]+(\.[0-9]*)?|\.[0-9]+)([KMGTPE]i|[numkMGTPE]|[eE][-+]?[0-9]+)?$
                                         x-kubernetes-int-or-string: true
-                                        x-kubernetes-validations:
-                                        - message: 'must be a size such as 512Mi or 2Gi: the unit has no B'
-                                          optionalOldSelf: true
-                                          rule: type(self) == int || isQuantity(self) || (oldSelf.hasValue() && oldSelf.value() == self)
                                       memory:
+                                        description: 'A size such as 512Mi or 2Gi: the unit has no B.'
                                         maxLength: 64
                                         nullable: true
+                                        pattern: ^[-+]?([0-9]+(\.[0-9]*)?|\.[0-9]+)([KMGTPE]i|[numkMGTPE]|[eE][-+]?[0-9]+)?$
                                         x-kubernetes-int-or-string: true
-                                        x-kubernetes-validations:
-                                        - message: 'must be a size such as 512Mi or 2Gi: the unit has no B'
-                                          optionalOldSelf: true
-                                          rule: type(self) == int || isQuantity(self) || (oldSelf.hasValue() && oldSelf.value() == self)
                                     type: object
                                     x-kubernetes-preserve-unknown-fields: true
                                   requests:
@@ -2654,21 +2656,17 @@ spec:
                                         description: Such as 2, 0.5 or 500m.
                                         x-kubernetes-preserve-unknown-fields: true
                                       ephemeral-storage:
+                                        description: 'A size such as 512Mi or 2Gi: the unit has no B.'
                                         maxLength: 64
                                         nullable: true
+                                        pattern: ^[-+]?([0-9]+(\.[0-9]*)?|\.[0-9]+)([KMGTPE]i|[numkMGTPE]|[eE][-+]?[0-9]+)?$
                                         x-kubernetes-int-or-string: true
-                                        x-kubernetes-validations:
-                                        - message: 'must be a size such as 512Mi or 2Gi: the unit has no B'
-                                          optionalOldSelf: true
-                                          rule: type(self) == int || isQuantity(self) || (oldSelf.hasValue() && oldSelf.value() == self)
                                       memory:
+                                        description: 'A size such as 512Mi or 2Gi: the unit has no B.'
                                         maxLength: 64
                                         nullable: true
+                                        pattern: ^[-+]?([0-9]+(\.[0-9]*)?|\.[0-9]+)([KMGTPE]i|[numkMGTPE]|[eE][-+]?[0-9]+)?$
                                         x-kubernetes-int-or-string: true
-                                        x-kubernetes-validations:
-                                        - message: 'must be a size such as 512Mi or 2Gi: the unit has no B'
-                                          optionalOldSelf: true
-                                          rule: type(self) == int || isQuantity(self) || (oldSelf.hasValue() && oldSelf.value() == self)
                                     type: object
                                     x-kubernetes-preserve-unknown-fields: true
                                 type: object
@@ -3835,21 +3833,17 @@ spec:
                               description: Such as 2, 0.5 or 500m.
                               x-kubernetes-preserve-unknown-fields: true
                             ephemeral-storage:
+                              description: 'A size such as 512Mi or 2Gi: the unit has no B.'
                               maxLength: 64
                               nullable: true
+                              pattern: ^[-+]?([0-9]+(\.[0-9]*)?|\.[0-9]+)([KMGTPE]i|[numkMGTPE]|[eE][-+]?[0-9]+)?$
                               x-kubernetes-int-or-string: true
-                              x-kubernetes-validations:
-                              - message: 'must be a size such as 512Mi or 2Gi: the unit has no B'
-                                optionalOldSelf: true
-                                rule: type(self) == int || isQuantity(self) || (oldSelf.hasValue() && oldSelf.value() == self)
                             memory:
+                              description: 'A size such as 512Mi or 2Gi: the unit has no B.'
                               maxLength: 64
                               nullable: true
+                              pattern: ^[-+]?([0-9]+(\.[0-9]*)?|\.[0-9]+)([KMGTPE]i|[numkMGTPE]|[eE][-+]?[0-9]+)?$
                               x-kubernetes-int-or-string: true
-                              x-kubernetes-validations:
-                              - message: 'must be a size such as 512Mi or 2Gi: the unit has no B'
-                                optionalOldSelf: true
-                                rule: type(self) == int || isQuantity(self) || (oldSelf.hasValue() && oldSelf.value() == self)
                           type: object
                           x-kubernetes-preserve-unknown-fields: true
                         requests:
@@ -3858,21 +3852,17 @@ spec:
                               description: Such as 2, 0.5 or 500m.
                               x-kubernetes-preserve-unknown-fields: true
                             ephemeral-storage:
+                              description: 'A size such as 512Mi or 2Gi: the unit has no B.'
                               maxLength: 64
                               nullable: true
+                              pattern: ^[-+]?([0-9]+(\.[0-9]*)?|\.[0-9]+)([KMGTPE]i|[numkMGTPE]|[eE][-+]?[0-9]+)?$
                               x-kubernetes-int-or-string: true
-                              x-kubernetes-validations:
-                              - message: 'must be a size such as 512Mi or 2Gi: the unit has no B'
-                                optionalOldSelf: true
-                                rule: type(self) == int || isQuantity(self) || (oldSelf.hasValue() && oldSelf.value() == self)
                             memory:
+                              description: 'A size such as 512Mi or 2Gi: the unit has no B.'
                               maxLength: 64
                               nullable: true
+                              pattern: ^[-+]?([0-9]+(\.[0-9]*)?|\.[0-9]+)([KMGTPE]i|[numkMGTPE]|[eE][-+]?[0-9]+)?$
                               x-kubernetes-int-or-string: true
-                              x-kubernetes-validations:
-                              - message: 'must be a size such as 512Mi or 2Gi: the unit has no B'
-                                optionalOldSelf: true
-                                rule: type(self) == int || isQuantity(self) || (oldSelf.hasValue() && oldSelf.value() == self)
                           type: object
                           x-kubernetes-preserve-unknown-fields: true
                       type: object
@@ -4522,7 +4512,7 @@ spec:
                   type: object
                 type: array
               clusterId:
-                description: Kafka cluster id. Set once, before the first broker starts.
+                description: Kafka cluster id. Set before the first broker starts. It changes only if the cluster starts again after losing all its disks.
                 nullable: true
                 type: string
               conditions:
@@ -4629,6 +4619,9 @@ spec:
                 minimum: -2147483648.0
                 nullable: true
                 type: integer
+              founded:
+                description: Whether a broker has had a disk of the cluster with this id. From then on, no broker founds it again on an empty disk.
+                type: boolean
               lease:
                 description: Who holds the disruption lease, which allows one operation at a time.
                 nullable: true

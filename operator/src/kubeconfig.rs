@@ -7,15 +7,22 @@ use std::net::IpAddr;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use axum::http::Uri;
 use hyper_util::client::proxy::matcher::Matcher;
-use kube::Config;
+use kube::client::ClientBuilder;
 use kube::config::{KubeConfigOptions, Kubeconfig};
+use kube::{Client, Config};
+use tower::timeout::TimeoutLayer;
 
 const NO_PROXY: [&str; 2] = ["NO_PROXY", "no_proxy"];
 const SOCKS_PORT: u16 = 1080;
+/// The time limit for the beginning of a response. The API server itself gives up after 60 s.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(70);
+/// The time limit for a pause within a response. The API server ends a watch after 290 s, even if it has sent nothing.
+const READ_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// The configuration of a context in a kubeconfig. Without either, it is the usual one, or else that of this pod.
 ///
@@ -40,6 +47,16 @@ pub async fn load(file: Option<&Path>, context: Option<&str>) -> Result<Config> 
             .transpose()?,
     };
     Ok(config)
+}
+
+/// A client whose requests all have a time limit. Without one, a request would wait for ever if the API server's machine died.
+///
+/// # Errors
+/// If the certificates or the proxy of the configuration cannot be used.
+pub fn client_with_timeouts(mut config: Config) -> Result<Client, kube::Error> {
+    config.read_timeout = Some(READ_TIMEOUT);
+    config.reset_reader_on_write = true;
+    Ok(ClientBuilder::try_from(config)?.with_layer(&TimeoutLayer::new(RESPONSE_TIMEOUT)).build())
 }
 
 /// Merges the files that `KUBECONFIG` lists, or else reads the one in the home directory. Missing files are skipped.

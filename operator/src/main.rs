@@ -156,7 +156,7 @@ async fn lead_and_reconcile(
     let namespace = args.namespace.unwrap_or_else(|| config.default_namespace.clone());
     let lease_namespace = args.lease_namespace.unwrap_or_else(|| namespace.clone());
     let identity = args.identity.unwrap_or_else(|| format!("chronik-operator-{}", std::process::id()));
-    let client = kube::Client::try_from(config).context("cannot connect to the Kubernetes API")?;
+    let client = kubeconfig::client_with_timeouts(config).context("cannot connect to the Kubernetes API")?;
     // Readiness does not depend on the Lease, so a replica that stands by is ready, too.
     tokio::select! {
         () = wait_for_api(&client) => server.set_ready(),

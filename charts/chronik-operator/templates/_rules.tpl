@@ -23,7 +23,7 @@
   resources: [pods]
   verbs: [get, list, watch, create, patch, delete]
 # `delete` is for the claims of brokers that have left the cluster, and for those of lost disks. If a cluster's
-# `deletionPolicy` is Delete, the StatefulSet controller deletes its claims.
+# `deletionPolicy` is Delete, the garbage collector deletes its claims with it.
 - apiGroups: [""]
   resources: [persistentvolumeclaims]
   verbs: [get, list, watch, create, patch, delete]

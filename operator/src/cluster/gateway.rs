@@ -3,12 +3,14 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::Service;
-use kube::api::{Api, ApiResource, DynamicObject, ListParams};
+use kube::api::{ApiResource, DynamicObject};
 use kube::core::GroupVersionKind;
-use kube::{Client, Error, ResourceExt};
+use kube::{Error, ResourceExt};
 use serde_json::Value;
 
-use super::names::{self, CLUSTER_LABEL, EXPOSED_BY, Names};
+use super::interface::Kubernetes;
+use super::names::{self, EXPOSED_BY, Names};
+use super::observed::fetch;
 use crate::crd::ChronikCluster;
 use crate::crd::cluster::{Listener, ListenerType, ParentRef};
 
@@ -30,13 +32,9 @@ pub enum TlsRoutes {
     },
 }
 
-pub fn api(client: &Client, names: &Names, resource: &ApiResource) -> Api<DynamicObject> {
-    Api::namespaced_with(client.clone(), &names.namespace, resource)
-}
-
 /// Reads the TLSRoutes, if the spec or one of the cluster's Services refers to any.
 pub async fn fetch(
-    client: &Client,
+    kubernetes: &impl Kubernetes,
     cluster: &ChronikCluster,
     names: &Names,
     services: &BTreeMap<String, Service>,
@@ -45,16 +43,13 @@ pub async fn fetch(
         return Ok(TlsRoutes::NotNeeded);
     }
 
-    let mine = ListParams::default().labels(&format!("{CLUSTER_LABEL}={}", names.cluster));
+    let mine = fetch::of_cluster(names);
     for version in VERSIONS {
         let kind = GroupVersionKind::gvk("gateway.networking.k8s.io", version, KIND);
         let resource = ApiResource::from_gvk_with_plural(&kind, "tlsroutes");
-        let listed = api(client, names, &resource).list(&mine).await;
+        let listed = kubernetes.list_dynamic(&resource, &mine).await;
         match listed {
-            Ok(found) => {
-                let by_name = found.into_iter().map(|route| (route.name_any(), route)).collect();
-                return Ok(TlsRoutes::Found { resource, by_name });
-            }
+            Ok(found) => return Ok(TlsRoutes::Found { resource, by_name: fetch::by_name(found) }),
             // For a group that it does not serve, the API server answers in plain text, without a reason.
             Err(Error::Api(status)) if status.code == 404 => (),
             Err(Error::Api(status)) if status.is_forbidden() => {

@@ -25,6 +25,13 @@ pub const ADOPTED_BY: &str = "chronik.io/adopted-by";
 pub const DISK_UUID: &str = "chronik.io/disk-uuid";
 /// Beside it: what is mounted at the broker's directories while it has that disk.
 pub const MOUNTS: &str = "chronik.io/mounts";
+/// On the claim of a data volume: how many files its broker has last reported in `set-aside/`. Their records may exist nowhere
+/// else.
+pub const SET_ASIDE: &str = "chronik.io/set-aside";
+/// Beside it, from a user: that number, to say that these files may be deleted with the disk. It does not cover later ones.
+pub const DISCARD_SET_ASIDE: &str = "chronik.io/discard-set-aside";
+/// On the PersistentVolumeClaims: `status.defaultResources` as JSON, for a later cluster that adopts them.
+pub const DEFAULT_RESOURCES: &str = "chronik.io/default-resources";
 /// On the claim of a data volume: its broker has joined, and waits for its share of the partitions. A number counts the
 /// plans that are used up.
 pub const NEEDS_SHARE: &str = "chronik.io/needs-share";
@@ -65,6 +72,8 @@ pub const REPLACE_KEYS: &str = "chronik.io/replace-keys";
 /// On the ChronikCluster: pauses it while `kubectl chronik recover` has stopped the brokers. Unlike `spec.paused`, no GitOps
 /// tool reverts it.
 pub const RECOVERING: &str = "chronik.io/recovering";
+/// On the ChronikCluster: the id of a cluster that has lost all its disks, and may be replaced by an empty one.
+pub const START_EMPTY: &str = "chronik.io/start-empty";
 /// On Services: the kind of the Ingress, Route or TLSRoute with the same name. The operator looks for no other kinds.
 pub const EXPOSED_BY: &str = "chronik.io/exposed-by";
 /// On claims and Secrets: the keys that come from the spec, so that they can be removed again.

@@ -1,18 +1,16 @@
 //! Watches the brokers of a settled cluster between two reconciliations. The brokers notice a dead node within seconds.
 //! Kubernetes takes most of a minute, and would let a second broker be evicted meanwhile.
 
-use std::sync::Arc;
 use std::time::Duration;
 
+use super::interface::{Brokers, Endpoint};
 use super::observed::facts::Facts;
-use super::observed::fetch;
-use crate::broker::admin::{Admin, Cluster};
-use crate::metrics::Metrics;
+use crate::broker::admin::Cluster;
 
 const INTERVAL: Duration = Duration::from_secs(2);
 
 pub struct Probe {
-    brokers: Vec<Admin>,
+    brokers: Vec<Endpoint>,
     before: Option<Health>,
 }
 
@@ -35,21 +33,21 @@ impl Health {
 }
 
 impl Probe {
-    pub fn new(metrics: &Arc<Metrics>, facts: &Facts) -> Probe {
+    pub fn new(facts: &Facts) -> Probe {
         Probe {
-            brokers: facts.pods.values().filter_map(|pod| fetch::admin(metrics, pod, facts)).collect(),
+            brokers: facts.pods.values().filter_map(|pod| facts.endpoint(pod)).collect(),
             before: facts.view().map(Health::of),
         }
     }
 
     /// Asks one broker after the other, until one does not answer or reports a change. A single broker has nobody to watch it.
-    pub async fn until_change(self) {
+    pub async fn until_change(self, api: &impl Brokers) {
         let Some(before) = self.before.filter(|_| self.brokers.len() > 1) else {
             return std::future::pending().await;
         };
         for broker in self.brokers.iter().cycle() {
             tokio::time::sleep(INTERVAL).await;
-            if !broker.cluster().await.is_ok_and(|now| Health::of(&now) == before) {
+            if !api.cluster(broker).await.is_ok_and(|now| Health::of(&now) == before) {
                 return;
             }
         }

@@ -24,10 +24,12 @@ use crate::context::{Context, scoped};
 use crate::crd::ChronikCluster;
 use crate::decode;
 
+use super::interface::{ApiServer, Network};
 use super::names::CLUSTER_LABEL;
 use super::observed::search::Searches;
+use super::phases::report::Requeue;
 use super::probe::Probe;
-use super::reconcile::{ReconcileError, Requeue, reconcile};
+use super::reconcile::{ReconcileError, Reconciler};
 
 /// A reconciliation that takes longer is aborted and retried.
 const RECONCILE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -130,7 +132,14 @@ async fn reconcile_object(cluster: Arc<ChronikCluster>, state: Arc<State>) -> Re
     lock(&state.probes).remove(&key(&cluster));
 
     let mut searches = lock(&state.searches).remove(&key(&cluster)).unwrap_or_default();
-    let reconciled = reconcile(&state.ctx, &namespace, &name, &mut searches);
+    let ctx = &*state.ctx;
+    let reconciler = Reconciler {
+        kubernetes: &ApiServer { ctx, namespace: &namespace },
+        brokers: &Network { metrics: ctx.metrics.clone() },
+        options: &ctx.options,
+        metrics: &ctx.metrics,
+    };
+    let reconciled = reconciler.reconcile(&name, &mut searches);
     let outcome = tokio::time::timeout(RECONCILE_TIMEOUT, reconciled).await;
     if !searches.is_empty() && !matches!(outcome, Ok(Ok(Requeue::Never))) {
         lock(&state.searches).insert(key(&cluster), searches);
@@ -161,10 +170,11 @@ fn start_probe(state: &State, cluster: &ChronikCluster, probe: Probe) {
     let changed = state.changed.clone();
     let object = ObjectRef::from_obj(cluster);
     let resync = state.ctx.options.resync;
+    let network = Network { metrics: state.ctx.metrics.clone() };
     let mut task = JoinSet::new();
     task.spawn(async move {
         // A cluster that is deleted is not reconciled again.
-        if tokio::time::timeout(resync, probe.until_change()).await.is_ok() {
+        if tokio::time::timeout(resync, probe.until_change(&network)).await.is_ok() {
             let _ = changed.unbounded_send(object);
         }
     });

@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 pub use ip_families::{IpFamily, IpFamilyPolicy};
 use k8s_openapi::api::core::v1::LocalObjectReference;
 use kube::{CustomResource, KubeSchema};
-pub use listener::{Listener, ListenerType, ParentRef};
+pub use listener::{Listener, ListenerType, ParentRef, TrafficPolicy};
 pub use operation::{Operation, OperationKind, Step};
 pub use operations::{Day, DisruptionBudget, OnNodeLost, Restart, Rollout, Unavoidable, Window};
 pub use pool::{AntiAffinity, DnsPolicy, PodTemplate, Pool, ProbeTiming, Role, Storage, Volume};

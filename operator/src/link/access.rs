@@ -11,7 +11,6 @@ use serde_json::{Value, json};
 
 use super::Failure;
 use super::source::Source;
-use crate::cluster::annotate;
 use crate::cluster::names::{LINKS_DIR, LINKS_VOLUME, Names};
 use crate::context::{Context, merge_params, scoped};
 use crate::crd::{ChronikCluster, ChronikLink, FIELD_MANAGER};
@@ -73,9 +72,13 @@ impl<'a> Access<'a> {
 
     pub async fn trigger_reload(&self, pods: &[Pod]) -> Result<Verdict, kube::Error> {
         let api = self.api::<Pod>();
-        let mark = json!({RELOAD: Timestamp::now().to_string()});
+        let patch = json!({"metadata": {"annotations": {RELOAD: Timestamp::now().to_string()}}});
         for pod in pods {
-            annotate(&api, &pod.name_any(), &pod.uid().unwrap_or_default(), mark.clone()).await?;
+            match api.patch_metadata(&pod.name_any(), &merge_params(), &Patch::Merge(&patch)).await {
+                // The next pod starts with the new files.
+                Err(kube::Error::Api(status)) if status.is_not_found() => (),
+                patched => _ = patched?,
+            }
         }
         Ok(Verdict::new(
             Reason::Applying,

@@ -110,7 +110,7 @@
       name: demo
       uid: 11111111-2222-3333-4444-555555555555
   spec:
-    externalTrafficPolicy: Local
+    externalTrafficPolicy: Cluster
     ports:
     - name: outside
       nodePort: 31010

@@ -20,7 +20,7 @@
     ordinals:
       start: 10
     persistentVolumeClaimRetentionPolicy:
-      whenDeleted: Delete
+      whenDeleted: Retain
       whenScaled: Retain
     podManagementPolicy: Parallel
     replicas: 1

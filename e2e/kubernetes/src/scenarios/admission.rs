@@ -30,7 +30,14 @@ pub async fn run(stage: &Stage, figures: &Figures) -> Result<()> {
 
     figures.add(format!("two quotas: {}", two_quotas(cluster, &good).await?));
     cluster.still_runs(&before).await?;
-    figures.add(format!("a missing ConfigMap: {}", failed_mount(cluster, &good).await?));
+    let missing = json!({"name": "x", "configMap": {"name": "absent"}});
+    let why = failed_mount(cluster, &good, missing, "PodRefused", "ConfigMap absent").await?;
+    figures.add(format!("a missing ConfigMap: {why}"));
+    cluster.still_runs(&before).await?;
+    // Only the kubelet knows the drivers of its node.
+    let missing = json!({"name": "x", "csi": {"driver": "absent"}});
+    let why = failed_mount(cluster, &good, missing, "Stalled", "absent not found").await?;
+    figures.add(format!("a missing CSI driver: {why}"));
 
     stage
         .kubectl(&["delete", "mutatingadmissionpolicies,mutatingadmissionpolicybindings", NAMESPACE])
@@ -96,14 +103,20 @@ async fn two_quotas(cluster: Cluster<'_>, good: &Value) -> Result<String> {
     Ok(why)
 }
 
-async fn failed_mount(cluster: Cluster<'_>, good: &Value) -> Result<String> {
+async fn failed_mount(
+    cluster: Cluster<'_>,
+    good: &Value,
+    volume: Value,
+    reason: &str,
+    words: &str,
+) -> Result<String> {
     let mut bad = good.clone();
     bad["spec"]["pools"][0]["podTemplate"] = json!({
-        "volumes": [{"name": "x", "configMap": {"name": "absent"}}],
+        "volumes": [volume],
         "volumeMounts": [{"name": "x", "mountPath": "/x"}],
     });
     cluster.stage.apply(&bad).await?;
-    let why = wait_unready(cluster, "Stalled", "configmap \"absent\" not found").await?;
+    let why = wait_unready(cluster, reason, words).await?;
     cluster.stage.apply(good).await?;
     cluster.wait_settled().await?;
     Ok(why)

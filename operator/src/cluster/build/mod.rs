@@ -17,11 +17,10 @@ mod stateful_set;
 pub mod tests;
 
 pub use access::token_secret;
-pub use disruption::build as disruption_budget;
+pub use disruption::{Evictions, build as disruption_budget};
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{ConfigMap, Service, ServiceAccount};
 use k8s_openapi::api::networking::v1::{Ingress, NetworkPolicy};
-use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use kube::api::DynamicObject;
 pub use passthrough::Route;
 pub use pod::default_resources;
@@ -39,22 +38,16 @@ pub struct Input<'a> {
     pub cluster_id: &'a str,
     /// The image of the brokers.
     pub image: &'a str,
-    /// Whether one broker may be evicted now.
-    pub disruptable: bool,
-    /// The pods of a node that may all be evicted, since one of its brokers is down already.
-    pub released_pods: &'a [String],
     /// The pools whose next pods get no `minDomains` from the operator, since one of them could not return to its volume.
     pub pools_held_by_racks: Vec<String>,
-    /// Whether the disruption budget also applies to pods that are not ready.
-    pub protects_unready_pods: bool,
     /// Whether the brokers listen on IPv6 as well as IPv4.
     pub listens_on_ipv6: bool,
     pub peer_tls: PeerTls,
     pub options: &'a Options,
 }
 
-/// The objects of one cluster, except the Secret with the admin token: that is created once and does not depend on the
-/// spec.
+/// The objects of one cluster, except the Secret with the admin token, which is created once, and the disruption budget, which
+/// depends on the state of the brokers.
 #[derive(Clone, Debug)]
 pub struct Objects {
     pub service_account: ServiceAccount,
@@ -70,7 +63,6 @@ pub struct Objects {
     /// Without `apiVersion` and `kind`, since the version depends on the installed CRD.
     pub tls_routes: Vec<DynamicObject>,
     pub network_policy: Option<NetworkPolicy>,
-    pub disruption_budget: Option<PodDisruptionBudget>,
     /// One for each pool, in the order of `spec.pools`.
     pub stateful_sets: Vec<StatefulSet>,
 }
@@ -88,7 +80,6 @@ pub fn objects(input: &Input<'_>) -> Result<Objects, serde_yaml::Error> {
         routes: passthrough::routes(input),
         tls_routes: passthrough::tls_routes(input),
         network_policy: network::build(input),
-        disruption_budget: disruption::build(input),
         stateful_sets: pools.map(|pool| stateful_set::build(input, pool, &config_hash)).collect(),
         config,
         config_hash,

@@ -82,7 +82,7 @@ fn outside_bootstrap(input: &Input<'_>, listener: &Listener) -> Service {
     )
 }
 
-/// The Service of an external listener for one broker. `Local` avoids a hop and keeps the client's address.
+/// The Service of an external listener for one broker.
 fn outside_broker(input: &Input<'_>, listener: &Listener, broker: i32, pod: &str) -> Service {
     let mut selector = input.names.selector();
     selector.insert("statefulset.kubernetes.io/pod-name".to_string(), pod.to_string());
@@ -90,11 +90,8 @@ fn outside_broker(input: &Input<'_>, listener: &Listener, broker: i32, pod: &str
     service(
         input.names.annotated(input.names.listener_broker(&listener.name, broker), annotations),
         ServiceSpec {
-            external_traffic_policy: matches!(
-                listener.kind,
-                ListenerType::Nodeport | ListenerType::Loadbalancer
-            )
-            .then(|| "Local".to_string()),
+            external_traffic_policy: address::traffic_policy(listener)
+                .map(|policy| policy.name().to_string()),
             publish_not_ready_addresses: Some(true),
             selector: Some(selector),
             ..outside(listener, address::fixed_node_port(input.cluster, listener, broker))

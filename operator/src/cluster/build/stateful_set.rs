@@ -16,17 +16,13 @@ use kube::api::ObjectMeta;
 use super::{Input, pod};
 use crate::cluster::desired::{metadata, storage};
 use crate::cluster::names::CLUSTER_ID;
-use crate::crd::cluster::{DeletionPolicy, Pool, Volume};
+use crate::crd::cluster::{Pool, Volume};
 
 pub fn build(input: &Input<'_>, pool: &Pool, config_hash: &str) -> StatefulSet {
     let names = input.names;
     let mut metadata = names.metadata(names.stateful_set(&pool.name));
     metadata.labels = Some(names.pool_labels(&pool.name));
 
-    let when_deleted = match input.cluster.spec.deletion_policy {
-        DeletionPolicy::Retain => "Retain",
-        DeletionPolicy::Delete => "Delete",
-    };
     let claims = storage::volumes(pool).map(|(name, volume)| claim(input, pool, name, volume)).collect();
 
     StatefulSet {
@@ -41,8 +37,9 @@ pub fn build(input: &Input<'_>, pool: &Pool, config_hash: &str) -> StatefulSet {
                 type_: Some("OnDelete".to_string()),
                 ..StatefulSetUpdateStrategy::default()
             }),
+            // With `deletionPolicy: Delete`, the ChronikCluster owns the claims.
             persistent_volume_claim_retention_policy: Some(StatefulSetPersistentVolumeClaimRetentionPolicy {
-                when_deleted: Some(when_deleted.to_string()),
+                when_deleted: Some("Retain".to_string()),
                 when_scaled: Some("Retain".to_string()),
             }),
             selector: LabelSelector {

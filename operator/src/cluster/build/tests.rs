@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{LocalObjectReference, ResourceRequirements, Toleration};
+use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use kube::Resource;
 use serde::Serialize;
@@ -133,34 +134,30 @@ pub fn options() -> Options {
     }
 }
 
-fn built(cluster: &ChronikCluster, disruptable: bool) -> (Names, Objects) {
-    built_with(cluster, |input| input.disruptable = disruptable)
-}
-
-fn built_with(cluster: &ChronikCluster, change: impl FnOnce(&mut Input<'_>)) -> (Names, Objects) {
+fn built(cluster: &ChronikCluster) -> (Names, Objects) {
     let options = options();
     let names = Names::of(cluster, &options.cluster_domain);
     let image = cluster.spec.image.clone().unwrap_or_else(|| options.broker_image.clone());
-    let mut input = Input {
+    let input = Input {
         peer_tls: PeerTls::wanted(cluster, &Default::default()),
         cluster,
         names: &names,
         cluster_id: "AAAAAAAAAAAAAAAAAAAAAA",
         image: &image,
-        disruptable: true,
-        released_pods: &[],
         pools_held_by_racks: Vec::new(),
-        protects_unready_pods: false,
         listens_on_ipv6: listens_on_ipv6(&cluster.spec, &options, &Default::default()),
         options: &options,
     };
-    change(&mut input);
     let objects = objects(&input).unwrap();
     (names, objects)
 }
 
+fn budget(cluster: &ChronikCluster, evictions: &Evictions) -> Option<PodDisruptionBudget> {
+    disruption_budget(cluster, &Names::of(cluster, "cluster.local"), evictions)
+}
+
 pub fn objects_of(cluster: &ChronikCluster) -> Objects {
-    built(cluster, true).1
+    built(cluster).1
 }
 
 fn golden<T: Serialize>(name: &str, object: &T) {
@@ -180,12 +177,15 @@ fn golden<T: Serialize>(name: &str, object: &T) {
 }
 
 fn goldens(prefix: &str, cluster: &ChronikCluster, disruptable: bool) {
-    let (names, objects) = built(cluster, disruptable);
+    let (names, objects) = built(cluster);
     golden(&format!("{prefix}-service-account"), &objects.service_account);
     golden(&format!("{prefix}-config-map"), &objects.config_map);
     golden(&format!("{prefix}-services"), &objects.services);
     golden(&format!("{prefix}-network-policy"), &objects.network_policy);
-    golden(&format!("{prefix}-disruption-budget"), &objects.disruption_budget);
+    golden(
+        &format!("{prefix}-disruption-budget"),
+        &budget(cluster, &Evictions { disruptable, ..Evictions::default() }),
+    );
     golden(&format!("{prefix}-stateful-sets"), &objects.stateful_sets);
     golden(&format!("{prefix}-secret"), &token_secret(&names, &[0xab; 32]));
 }
@@ -214,7 +214,7 @@ fn golden_objects_of_several_pools() {
     golden("pools-services", &objects.services);
     golden("pools-network-policy", &objects.network_policy);
     golden("pools-stateful-sets", &objects.stateful_sets);
-    assert_eq!(objects.disruption_budget, None);
+    assert_eq!(budget(&pools(), &Evictions::default()), None);
 }
 
 #[test]
@@ -277,12 +277,12 @@ fn scaling_changes_no_pod_template() {
 fn no_network_policy_if_it_is_disabled() {
     let mut cluster = small();
     cluster.spec.network_policy.enabled = false;
-    assert_eq!(built(&cluster, true).1.network_policy, None);
+    assert_eq!(built(&cluster).1.network_policy, None);
 }
 
 #[test]
 fn only_static_settings_change_the_config_hash() {
-    let hash = |cluster: &ChronikCluster| built(cluster, true).1.config_hash;
+    let hash = |cluster: &ChronikCluster| built(cluster).1.config_hash;
     let before = hash(&small());
     let mut live = small();
     live.spec.config.insert("message.max.bytes".into(), "2000000".into());
@@ -295,27 +295,16 @@ fn only_static_settings_change_the_config_hash() {
 }
 
 #[test]
-fn disruptable_only_affects_the_disruption_budget() {
-    let (_, may) = built(&small(), true);
-    let (_, must_not) = built(&small(), false);
-    assert_ne!(may.disruption_budget, must_not.disruption_budget);
-    assert_eq!(may.stateful_sets, must_not.stateful_sets);
-}
-
-#[test]
 fn a_broker_with_an_unready_sidecar_is_not_evicted_regardless_of_the_budget() {
-    let (_, objects) = built_with(&small(), |input| input.protects_unready_pods = true);
-    assert_eq!(json!(objects.disruption_budget)["spec"]["unhealthyPodEvictionPolicy"], "IfHealthyBudget");
+    let budget = budget(&small(), &Evictions { protects_unready_pods: true, ..Evictions::default() });
+    assert_eq!(json!(budget)["spec"]["unhealthyPodEvictionPolicy"], "IfHealthyBudget");
 }
 
 #[test]
 fn the_budget_leaves_out_the_released_pods_and_protects_the_others() {
-    let released: &'static [String] = vec!["demo-main-0".to_string(), "demo-main-3".to_string()].leak();
-    let (_, objects) = built_with(&small(), |input| {
-        input.disruptable = false;
-        input.released_pods = released;
-    });
-    let spec = json!(objects.disruption_budget)["spec"].take();
+    let released = vec!["demo-main-0".to_string(), "demo-main-3".to_string()];
+    let budget = budget(&small(), &Evictions { released_pods: released.clone(), ..Evictions::default() });
+    let spec = json!(budget)["spec"].take();
     let rule = json!({"key": "statefulset.kubernetes.io/pod-name", "operator": "NotIn", "values": released});
     assert_eq!(spec["selector"]["matchExpressions"], json!([rule]));
     assert_eq!(spec["selector"]["matchLabels"]["chronik.io/cluster"], "demo");
@@ -323,10 +312,32 @@ fn the_budget_leaves_out_the_released_pods_and_protects_the_others() {
 }
 
 #[test]
+fn a_node_port_is_local_only_if_the_broker_advertises_its_own_node() {
+    let policy = |fields: serde_json::Value| {
+        let mut listener = json!(outside(9094));
+        json_patch::merge(&mut listener, &fields);
+        let mut cluster = small();
+        cluster.spec.listeners.push(serde_json::from_value(listener).unwrap());
+        json!(objects_of(&cluster).services.last())["spec"]["externalTrafficPolicy"].take()
+    };
+    for (fields, expected) in [
+        (json!({}), json!("Local")),
+        (json!({"hostTemplate": "{nodeAddress}.sslip.io"}), json!("Local")),
+        (json!({"hostTemplate": "10.89.0.13"}), json!("Cluster")),
+        (json!({"hostTemplate": "b{brokerId}.test", "externalTrafficPolicy": "Local"}), json!("Local")),
+        (json!({"type": "loadbalancer", "hostTemplate": "b{brokerId}.test"}), json!("Local")),
+        (json!({"type": "loadbalancer", "externalTrafficPolicy": "Cluster"}), json!("Cluster")),
+        (json!({"type": "clusterip"}), json!(null)),
+    ] {
+        assert_eq!(policy(fields.clone()), expected, "{fields}");
+    }
+}
+
+#[test]
 fn brokers_per_node_is_a_limit_below_which_brokers_are_spread() {
     let mut cluster = small();
     cluster.spec.pools[0].brokers_per_node = Some(2);
-    let (names, objects) = built(&cluster, true);
+    let (names, objects) = built(&cluster);
     let pod = json!(objects.stateful_sets[0])["spec"]["template"]["spec"].take();
     let limit = json!({
         "topologyKey": "kubernetes.io/hostname", "maxSkew": 2, "minDomains": 1_000_000,
@@ -398,7 +409,7 @@ fn an_empty_security_context_leaves_user_and_groups_to_the_platform() {
 #[test]
 fn pods_are_restricted() {
     for cluster in [small(), large(), pools()] {
-        for set in built(&cluster, true).1.stateful_sets {
+        for set in built(&cluster).1.stateful_sets {
             let pod = set.spec.unwrap().template.spec.unwrap();
             let security = pod.security_context.unwrap();
             assert_eq!(security.run_as_non_root, Some(true));

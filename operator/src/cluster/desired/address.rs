@@ -10,7 +10,7 @@ use crate::cluster::names;
 use crate::cluster::names::Names;
 use crate::cluster::observed::facts::{Facts, PodFacts};
 use crate::crd::ChronikCluster;
-use crate::crd::cluster::{Listener, ListenerType, Pool};
+use crate::crd::cluster::{Listener, ListenerType, Pool, TrafficPolicy};
 
 pub const BROKER_ID: &str = "{brokerId}";
 const NODE_ADDRESS: &str = "{nodeAddress}";
@@ -95,6 +95,23 @@ pub fn bootstrap(
 /// The node port that the spec gives a broker. It depends on the broker's id, so that it stays the same when other pools change.
 pub fn fixed_node_port(cluster: &ChronikCluster, listener: &Listener, broker: i32) -> Option<i32> {
     listener.first_node_port.map(|first| first.saturating_add(broker - names::first_broker(cluster)))
+}
+
+/// The host of `host:port`, as a certificate names it.
+pub fn host(address: &str) -> Option<&str> {
+    Some(address.rsplit_once(':')?.0.trim_matches(['[', ']']).trim_end_matches('.'))
+}
+
+/// The `externalTrafficPolicy` of the brokers' Services. `Local` avoids a hop and keeps the client's address, but a node port
+/// then answers only on the broker's own node.
+pub fn traffic_policy(listener: &Listener) -> Option<TrafficPolicy> {
+    let is_own_node = listener.host_template.as_ref().is_none_or(|host| host.contains(NODE_ADDRESS));
+    let default = match listener.kind {
+        ListenerType::Nodeport if !is_own_node => TrafficPolicy::Cluster,
+        ListenerType::Nodeport | ListenerType::Loadbalancer => TrafficPolicy::Local,
+        _ => return None,
+    };
+    Some(listener.external_traffic_policy.unwrap_or(default))
 }
 
 pub fn templated_port(listener: &Listener, broker: i32) -> Option<i32> {

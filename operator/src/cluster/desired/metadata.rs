@@ -1,6 +1,6 @@
 //! The labels and annotations that are added to claims and Secrets: those of the spec, and the protection from pruning.
 //!
-//! Claims and the authorities' Secrets have no owner, so that they outlive the cluster. If Argo CD tracks objects by the label
+//! With `deletionPolicy: Retain`, claims and the authorities' Secrets have no owner, so that they outlive the cluster. If Argo CD tracks objects by the label
 //! `app.kubernetes.io/instance`, it takes them for objects that were removed from Git, and deletes them.
 
 use std::collections::BTreeMap;
@@ -11,7 +11,9 @@ use kube::ResourceExt;
 use kube::api::ObjectMeta;
 use serde_json::{Map, Value, json};
 
-use crate::cluster::names::{ADDED_ANNOTATIONS, ADDED_LABELS, ADOPTED_BY, CLUSTER_ID, CLUSTER_LABEL, Names};
+use crate::cluster::names::{
+    ADDED_ANNOTATIONS, ADDED_LABELS, ADOPTED_BY, CLUSTER_ID, CLUSTER_LABEL, DEFAULT_RESOURCES, Names,
+};
 use crate::cluster::observed::facts::Facts;
 use crate::cluster::observed::foreign_claims::{is_in_use, owner};
 use crate::crd::{ChronikCluster, ExtraMetadata};
@@ -60,6 +62,8 @@ pub fn protect(metadata: &mut ObjectMeta) {
 /// The merge patches that the existing claims need, by name.
 pub fn claim_patches(cluster: &ChronikCluster, names: &Names, facts: &Facts) -> Vec<(String, Value)> {
     let cluster_id = cluster.status.as_ref().and_then(|status| status.cluster_id.as_ref());
+    let default_resources = cluster.status.as_ref().and_then(|status| status.default_resources.as_ref());
+    let default_resources = default_resources.map(|resources| json!(resources).to_string());
     let is_ours = |claim: &PersistentVolumeClaim| match owner(claim) {
         Some(of) => *of == names.cluster,
         None => cluster_id.is_some() && claim.annotations().get(CLUSTER_ID) == cluster_id,
@@ -85,6 +89,13 @@ pub fn claim_patches(cluster: &ChronikCluster, names: &Names, facts: &Facts) -> 
         }
         if in_use && let Some(id) = cluster_id {
             wanted.annotations.get_or_insert_default().insert(CLUSTER_ID.to_string(), id.clone());
+        }
+        let has_own_id = wanted.annotations.as_ref().and_then(|all| all.get(CLUSTER_ID)) == cluster_id;
+        if has_own_id && let Some(resources) = &default_resources {
+            wanted
+                .annotations
+                .get_or_insert_default()
+                .insert(DEFAULT_RESOURCES.to_string(), resources.clone());
         }
         if let Some(extra) = of_spec(name) {
             add(&mut wanted, extra);

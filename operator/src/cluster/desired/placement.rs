@@ -20,7 +20,7 @@ use crate::cluster::names::{
 use crate::cluster::observed::facts::{Facts, PodFacts, recorded_disk};
 use crate::cluster::observed::members::Members;
 use crate::cluster::observed::next_pod::NextPod;
-use crate::cluster::observed::{displacement, racks};
+use crate::cluster::observed::{displacement, founding, racks};
 use crate::crd::ChronikCluster;
 use crate::crd::cluster::{Listener, Pool};
 
@@ -232,9 +232,12 @@ fn bootstrap(
         .collect();
 
     // Seeds come first, so that not even the founder starts a second cluster beside them. Without seeds, the founder may
-    // bootstrap, even on a claim that a user has made. Any other broker with such a claim starts only if its disk has data.
+    // bootstrap a cluster that has never been founded, even on a claim that a user has made. In one that has been, each broker
+    // starts only if its disk has data, and so does any other broker with such a claim.
     if !seeds.is_empty() {
         Ok(format!("join {}", seeds.join(",")))
+    } else if founding::is_recorded(cluster) {
+        Ok("forbidden".to_string())
     } else if broker == founder {
         Ok("allowed".to_string())
     } else if is_restored(pool, broker) {
@@ -428,6 +431,9 @@ mod tests {
         let join = |id| format!("join demo-main-{id}.demo-brokers.shop.svc.local:9645");
         assert_eq!(bootstrap_values(&cluster, &[]), ["allowed", "waits", "waits"]);
         assert_eq!(bootstrap_values(&cluster, &[(0, used.clone())]), ["forbidden", &join(0), &join(0)]);
+        let mut founded = cluster.clone();
+        founded.status.get_or_insert_default().founded = true;
+        assert_eq!(bootstrap_values(&founded, &[]), ["forbidden"; 3]);
         // The founder has lost its disk.
         assert_eq!(bootstrap_values(&cluster, &[(1, used)])[0], join(1));
         let (new, restored) = (json!({"labels": {CLUSTER_LABEL: "demo"}}), json!({}));

@@ -7,7 +7,7 @@ use chronik_logic_data::feature_level::{ADAPTIVE_HIGH_LEVEL, BALANCE_LEVEL};
 use chronik_logic_data::flow::profile::WEIGHT_FIELD;
 use chronik_logic_data::metadata::config::tier::{ALL_TOPICS, decides_retention};
 
-use super::tier::{self, restore};
+use super::tier;
 use crate::cluster::observed::facts::{Facts, PodFacts};
 use crate::crd::ChronikClusterSpec;
 use crate::crd::cluster::{Ack, Balance, Engine, Listener, ListenerType, Policy, Pool, WalProfile};
@@ -174,8 +174,6 @@ pub struct Live {
     pub profiles: BTreeMap<String, BTreeMap<&'static str, String>>,
     /// Other settings, including the default profile.
     pub settings: BTreeMap<String, String>,
-    /// The brokers may have settings of the cluster from which they were restored.
-    pub is_restored: bool,
     /// Some broker may have no store yet, so the use of the tier by all topics is left as it is.
     pub awaits_store: bool,
     /// Some broker may not know `chronik.balance`, so it is left as it is.
@@ -183,11 +181,11 @@ pub struct Live {
 }
 
 impl Live {
-    /// Whether a setting that the brokers have must be kept. Without the old cluster's retention, restored records could be
-    /// deleted.
+    /// Whether a setting that the brokers have must be kept. The spec may lack the retention under which the records of
+    /// retained or restored volumes were kept.
     pub fn keeps(&self, name: &str) -> bool {
         self.settings.contains_key(name)
-            || self.is_restored && decides_retention(name)
+            || decides_retention(name)
             || self.awaits_store && name == ALL_TOPICS
             || self.awaits_level && name == balance::MODE
     }
@@ -213,13 +211,11 @@ pub fn live(spec: &ChronikClusterSpec, facts: &Facts) -> Live {
     let awaits_store = tier::awaits_store(spec, facts) || is_outdated_broker_stopping(facts);
     let awaits_store = awaits_store && settings.remove(ALL_TOPICS).is_some();
 
-    let ancestors = facts.view().and_then(|view| view.restored_from.as_ref());
-    let is_restored = restore::is_requested(spec) && ancestors.is_none_or(|ids| !ids.is_empty());
     let profiles = spec
         .wal_profiles
         .iter()
         .map(|(name, profile)| (name.clone(), profile_fields(name, profile, feature_level)));
-    Live { profiles: profiles.collect(), settings, is_restored, awaits_store, awaits_level }
+    Live { profiles: profiles.collect(), settings, awaits_store, awaits_level }
 }
 
 /// Whether `spec.balance` has to wait for a higher feature level.
@@ -417,17 +413,6 @@ mod tests {
         assert!(!is_set(&facts));
         facts.pods.clear();
         assert!(is_set(&facts));
-    }
-
-    #[test]
-    fn only_a_cluster_that_was_restored_keeps_retention_that_the_spec_lacks() {
-        let spec = tiered(serde_json::json!({"restoreChoice": "Newest"})).spec;
-        for (ancestors, is_kept) in [(vec![], false), (vec!["old".to_string()], true)] {
-            let mut facts = Facts::default();
-            facts.answers.entry(0).or_default().cluster.get_or_insert_default().restored_from =
-                Some(ancestors);
-            assert_eq!(live(&spec, &facts).keeps("log.retention.ms"), is_kept);
-        }
     }
 
     #[test]

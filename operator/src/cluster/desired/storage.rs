@@ -43,10 +43,10 @@ pub struct Grow {
 /// The next step to recreate a StatefulSet.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Recreate {
-    /// Deleting it would delete its claims: set its retention policy to Retain first.
-    RetainClaims,
+    /// Wait until it no longer owns its claims.
+    AwaitRelease,
     /// Delete it without its pods; the next reconciliation creates it again.
-    Delete { uid: String },
+    Delete,
     /// Keep the old volumeClaimTemplates, because the claims cannot grow.
     Keep,
 }
@@ -109,7 +109,13 @@ fn plan_pool(plan: &mut Plan, names: &Names, facts: &Facts, pool: &Pool) {
 }
 
 /// Whether the StatefulSet has created a claim that never had a volume, and is not being restored from a backup.
-fn is_unused(names: &Names, facts: &Facts, pool: &Pool, broker: i32, claim: &PersistentVolumeClaim) -> bool {
+pub fn is_unused(
+    names: &Names,
+    facts: &Facts,
+    pool: &Pool,
+    broker: i32,
+    claim: &PersistentVolumeClaim,
+) -> bool {
     let data = facts.claims.get(&names.data_claim(&pool.name, broker));
     claim.status.as_ref().is_some_and(|status| status.phase.as_deref() == Some("Pending"))
         && claim.spec.as_ref().is_some_and(|spec| {
@@ -298,11 +304,19 @@ fn template_size<'a>(set: &'a StatefulSet, template: &str) -> Option<&'a Quantit
 }
 
 fn recreate(facts: &Facts, set: &StatefulSet) -> Recreate {
-    let uid = set.uid().unwrap_or_default();
-    let policy = set.spec.as_ref().and_then(|s| s.persistent_volume_claim_retention_policy.as_ref());
-    let deletes = policy.is_some_and(|p| p.when_deleted.as_deref() == Some("Delete"));
-    let owns = facts.claims.values().any(|claim| claim.owner_references().iter().any(|o| o.uid == uid));
-    if deletes || owns { Recreate::RetainClaims } else { Recreate::Delete { uid } }
+    if owns_claims(facts, set) { Recreate::AwaitRelease } else { Recreate::Delete }
+}
+
+/// Whether the retention policy of a StatefulSet makes it the owner of its claims.
+pub fn deletes_claims(set: &StatefulSet) -> bool {
+    let policy = set.spec.as_ref().and_then(|spec| spec.persistent_volume_claim_retention_policy.as_ref());
+    policy.is_some_and(|policy| policy.when_deleted.as_deref() == Some("Delete"))
+}
+
+/// Whether the deletion of a StatefulSet could delete claims.
+pub fn owns_claims(facts: &Facts, set: &StatefulSet) -> bool {
+    let mut owners = facts.claims.values().flat_map(ResourceExt::owner_references);
+    deletes_claims(set) || owners.any(|owner| Some(&owner.uid) == set.metadata.uid.as_ref())
 }
 
 #[cfg(test)]
@@ -351,7 +365,7 @@ mod tests {
         let plan = planned(&grown(), &facts(true, "Retain"));
         let grow = Grow { claim: "data-demo-main-0".into(), uid: "c1".into(), size: Quantity("20Gi".into()) };
         assert_eq!(plan.grow, [grow]);
-        assert_eq!(plan.recreate["demo-main"], Recreate::Delete { uid: "s1".into() });
+        assert_eq!(plan.recreate["demo-main"], Recreate::Delete);
         assert!(plan.refused.is_empty());
     }
 
@@ -366,13 +380,13 @@ mod tests {
 
     #[test]
     fn a_statefulset_that_would_delete_its_claims_retains_them_first() {
-        assert_eq!(planned(&grown(), &facts(true, "Delete")).recreate["demo-main"], Recreate::RetainClaims);
+        assert_eq!(planned(&grown(), &facts(true, "Delete")).recreate["demo-main"], Recreate::AwaitRelease);
         let mut owned = facts(true, "Retain");
         let owner =
             json!([{"apiVersion": "apps/v1", "kind": "StatefulSet", "name": "demo-main", "uid": "s1"}]);
         owned.claims.get_mut("data-demo-main-0").unwrap().metadata.owner_references =
             serde_json::from_value(owner).unwrap();
-        assert_eq!(planned(&grown(), &owned).recreate["demo-main"], Recreate::RetainClaims);
+        assert_eq!(planned(&grown(), &owned).recreate["demo-main"], Recreate::AwaitRelease);
     }
 
     #[test]
@@ -459,15 +473,15 @@ mod tests {
         for (name, step) in &plan.recreate {
             match step {
                 Recreate::Keep => (),
-                Recreate::RetainClaims => {
+                Recreate::AwaitRelease => {
                     let spec = facts.stateful_sets.get_mut(name).unwrap().spec.as_mut().unwrap();
                     spec.persistent_volume_claim_retention_policy.as_mut().unwrap().when_deleted =
                         Some("Retain".into());
                     facts.claims.values_mut().for_each(|claim| claim.metadata.owner_references = None);
                 }
-                Recreate::Delete { uid } => {
+                Recreate::Delete => {
                     let gone = facts.stateful_sets.remove(name).unwrap();
-                    assert_eq!(gone.uid().as_ref(), Some(uid));
+                    let uid = &gone.uid().unwrap();
                     let policy = gone.spec.unwrap().persistent_volume_claim_retention_policy.unwrap();
                     assert_ne!(
                         policy.when_deleted.as_deref(),

@@ -7,10 +7,9 @@ pub mod testing;
 
 use chronik_logic_data::metadata::config::tier::{ALL_TOPICS, RESTORE_FROM, URL};
 
-use crate::cluster::names::{self, Names};
-use crate::cluster::observed::facts::{Facts, recorded_disk};
+use crate::cluster::observed::facts::Facts;
+use crate::crd::ChronikClusterSpec;
 use crate::crd::cluster::TierIdentity;
-use crate::crd::{ChronikCluster, ChronikClusterSpec};
 
 pub const CONDITION: &str = "TierHealthy";
 const ENDPOINT: &str = "chronik.tier.endpoint";
@@ -55,11 +54,6 @@ pub fn static_settings(spec: &ChronikClusterSpec) -> Vec<(&'static str, String)>
         (RESTORE_CHOICE, spec.restore_choice.map(|choice| choice.setting().to_string())),
     ];
     settings.into_iter().filter_map(|(name, value)| Some((name, value?))).collect()
-}
-
-/// Whether the volume of any broker has data.
-fn is_founded(cluster: &ChronikCluster, names: &Names, facts: &Facts) -> bool {
-    names::brokers(cluster).into_iter().any(|(id, pool)| recorded_disk(names, facts, pool, id).is_some())
 }
 
 /// Whether all topics are to use a store that some broker does not have yet.

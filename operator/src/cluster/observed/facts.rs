@@ -19,6 +19,7 @@ use crate::broker::admin::{Cluster, ClusterBroker, Identity, PostRestart, Readin
 use crate::broker::kafka::OPERATOR_LISTENER;
 use crate::broker::tls::OperatorTls;
 use crate::cluster::gateway::TlsRoutes;
+use crate::cluster::interface::Endpoint;
 use crate::cluster::names::{
     ADMIN_PORT_NAME, ADVERTISED, CONFIG_FILE, CONFIG_HASH, CONTAINER, DISK_UUID, IMAGE, Names,
     without_config_file,
@@ -34,6 +35,8 @@ pub struct Facts {
     pub claims: BTreeMap<String, PersistentVolumeClaim>,
     /// A sentence for each broker that would mount a claim of another cluster. Those are not in `claims`.
     pub claim_conflicts: BTreeMap<i32, String>,
+    /// Those claims. The operator only makes sure that this cluster does not own them.
+    pub foreign_claims: Vec<PersistentVolumeClaim>,
     pub services: BTreeMap<String, Service>,
     pub config_map: Option<ConfigMap>,
     pub network_policy: Option<NetworkPolicy>,
@@ -143,15 +146,27 @@ impl Facts {
         BrokerFacts { id, is_down: member.fenced, has_answered: self.responds(id), condition }.faults()
     }
 
-    /// Whether an object belongs to a StatefulSet of an earlier cluster with the same name. The garbage collector will
-    /// delete it.
+    /// A broker's admin API, if its container is running. A pod that is being deleted is not called: nobody responds at its
+    /// address once it is gone, and the new pod would have to wait until the calls have timed out.
+    pub fn endpoint(&self, pod: &Pod) -> Option<Endpoint> {
+        let address = pod.status.as_ref()?.pod_ip.as_ref()?.parse().ok()?;
+        let is_running = not_running(pod).is_none() && pod.metadata.deletion_timestamp.is_none();
+        let tls = if PeerTls::of(&pod.metadata).is_on() { Some(self.tls.clone()?) } else { None };
+        Some(Endpoint { address, token: self.token.clone()?, tls }).filter(|_| is_running)
+    }
+
+    /// Whether an object belongs to an earlier cluster with the same name, or to a StatefulSet of it. The garbage collector
+    /// will delete it.
     pub fn is_left_over(&self, cluster_uid: &str, object: &impl ResourceExt) -> bool {
-        let sets = object.owner_references().iter().filter(|owner| owner.kind == "StatefulSet");
-        let ours = |uid: &str| {
-            let set = self.stateful_sets.values().find(|set| set.uid().as_deref() == Some(uid));
+        let is_own_set = |uid: &str| {
+            let set = self.stateful_sets.values().find(|set| set.metadata.uid.as_deref() == Some(uid));
             set.is_some_and(|set| set.owner_references().iter().any(|owner| owner.uid == cluster_uid))
         };
-        sets.into_iter().any(|owner| !ours(&owner.uid))
+        object.owner_references().iter().any(|owner| match owner.kind.as_str() {
+            "StatefulSet" => !is_own_set(&owner.uid),
+            "ChronikCluster" => owner.uid != cluster_uid,
+            _ => false,
+        })
     }
 }
 
@@ -242,6 +257,13 @@ fn condition<'a>(pod: &'a Pod, kind: &str) -> Option<(&'a str, &'a str, &'a str)
 
 fn broker_container(pod: &Pod) -> Option<&ContainerStatus> {
     pod.status.as_ref()?.container_statuses.as_ref()?.iter().find(|c| c.name == CONTAINER)
+}
+
+/// What the broker of a pod wrote when it last exited, even if it is being started again.
+pub fn last_exit_message(pod: &Pod) -> Option<&str> {
+    let container = broker_container(pod)?;
+    let mut states = container.state.iter().chain(&container.last_state);
+    states.find_map(|state| state.terminated.as_ref())?.message.as_deref()
 }
 
 fn is_pod_ready(pod: &Pod) -> bool {
@@ -483,6 +505,16 @@ mod tests {
         assert_eq!(with(running(), running(), [true, true]), (false, None, None), "its node is down");
         let waiting = json!({"waiting": {"reason": "PodInitializing"}});
         assert_eq!(with(waiting, ended(), [false, false]), (false, failing(), failing()));
+    }
+
+    #[test]
+    fn a_pod_that_is_being_deleted_is_not_called() {
+        let facts = Facts { token: Some("t".into()), ..Facts::default() };
+        let mut running = pod(container(json!({"running": {}})));
+        assert!(facts.endpoint(&running).is_some());
+        running.metadata.deletion_timestamp = serde_json::from_value(json!("2026-01-01T00:00:00Z")).unwrap();
+        assert!(facts.endpoint(&running).is_none());
+        assert!(facts.endpoint(&pod(container(json!({"waiting": {"reason": "x"}})))).is_none());
     }
 
     #[test]

@@ -22,7 +22,7 @@ pub fn remove(cluster: &ChronikCluster, names: &Names, facts: &mut Facts) -> BTr
         for name in names.claims(pool, broker) {
             let conflict = facts.claims.get(&name).and_then(|claim| conflict(cluster, claim));
             if let Some(conflict) = conflict.filter(|_| !is_in_use(facts, &name)) {
-                facts.claims.remove(&name);
+                facts.foreign_claims.extend(facts.claims.remove(&name));
                 conflicts.entry(broker).or_insert(format!("PersistentVolumeClaim {name} {conflict}"));
             }
         }

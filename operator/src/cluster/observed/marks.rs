@@ -7,7 +7,8 @@ use kube::ResourceExt;
 
 use super::facts::{Facts, PodFacts};
 use crate::cluster::names::{
-    self, CLUSTER_LABEL, COPYING, DISK_UUID, LOST_WITH, Names, REPLACED_WITH, STOPPED_POD,
+    self, CLUSTER_LABEL, COPYING, DISCARD_SET_ASIDE, DISK_UUID, LOST_WITH, Names, REPLACED_WITH, SET_ASIDE,
+    STOPPED_POD,
 };
 use crate::crd::ChronikCluster;
 use crate::crd::cluster::Pool;
@@ -47,6 +48,28 @@ pub fn ended<'a>(cluster: &ChronikCluster, names: &Names, facts: &'a Facts) -> V
         }
     }
     ended
+}
+
+/// The data claims whose number of files that were set aside differs from their broker's report, and the reported number. The
+/// mark tells it while the broker is down.
+pub fn unrecorded_set_aside<'a>(
+    cluster: &ChronikCluster,
+    names: &Names,
+    facts: &'a Facts,
+) -> Vec<(&'a PersistentVolumeClaim, Option<String>)> {
+    let unrecorded = names::brokers(cluster).into_iter().filter_map(|(broker, pool)| {
+        let files = facts.answers.get(&broker)?.cluster.as_ref()?.condition?.set_aside_files;
+        let claim = facts.claims.get(&names.data_claim(&pool.name, broker))?;
+        let mark = (files > 0).then(|| files.to_string());
+        (claim.annotations().get(SET_ASIDE) != mark.as_ref()).then_some((claim, mark))
+    });
+    unrecorded.collect()
+}
+
+/// The number of files that were set aside on a data claim, unless there are none or a user has given them up.
+pub fn set_aside_files(claim: &PersistentVolumeClaim) -> Option<String> {
+    let files = claim.annotations().get(SET_ASIDE)?;
+    (claim.annotations().get(DISCARD_SET_ASIDE) != Some(files)).then(|| files.clone())
 }
 
 /// Whether it was the operator that took the last pod of a broker from its node.

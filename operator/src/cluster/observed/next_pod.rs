@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use k8s_openapi::api::core::v1::{Node, Pod};
+use k8s_openapi::api::core::v1::{Node, Pod, ResourceRequirements};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use kube::ResourceExt;
 
@@ -28,6 +28,20 @@ pub struct NextPod<'a> {
 /// Whether the pod of each broker of a pool is on a node, and stays there.
 pub fn all_have_nodes(cluster: &ChronikCluster, names: &Names, facts: &Facts, pool: &Pool) -> bool {
     names::broker_ids(pool).all(|broker| NextPod { cluster, names, facts, pool, broker }.has_node())
+}
+
+/// What containers request together, in thousandths. Without a request, Kubernetes takes the limit as one.
+fn total_requests<'a>(containers: &[&'a ResourceRequirements]) -> BTreeMap<&'a String, i128> {
+    let mut total = BTreeMap::new();
+    for resources in containers {
+        let mut requests: BTreeMap<&String, &Quantity> = resources.limits.iter().flatten().collect();
+        requests.extend(resources.requests.iter().flatten());
+        for (name, amount) in requests {
+            let sum: &mut i128 = total.entry(name).or_default();
+            *sum = sum.saturating_add(millis(amount).unwrap_or(0));
+        }
+    }
+    total
 }
 
 impl NextPod<'_> {
@@ -70,22 +84,30 @@ impl NextPod<'_> {
             Some(format!("the pool's topologySpreadConstraint for {key} does not allow it"))
         } else {
             let resource = self.lacking_resource(node)?;
-            Some(format!("it has less {resource} than the pool requests"))
+            Some(format!("it has less {resource} than the pod requests"))
         }
     }
 
-    /// A resource of which the broker requests more than the whole node has.
+    /// A resource of which the pod requests more than the whole node has.
     fn lacking_resource(&self, node: &Node) -> Option<&String> {
         let allocatable = node.status.as_ref()?.allocatable.as_ref()?;
-        let resources = self.pool.resources.as_ref()?;
-        // Without a request, Kubernetes takes the limit as one.
-        let mut requests: BTreeMap<&String, &Quantity> = resources.limits.iter().flatten().collect();
-        requests.extend(resources.requests.iter().flatten());
+        let broker =
+            self.pool.resources.as_ref().or_else(|| self.cluster.status.as_ref()?.default_resources.as_ref());
+        let custom = self.pool.pod_template.iter();
+        let sidecars =
+            custom.clone().flat_map(|custom| &custom.sidecars).filter_map(|one| one.resources.as_ref());
+        let init_containers =
+            custom.flat_map(|custom| &custom.init_containers).filter_map(|one| one.resources.as_ref());
 
-        let is_lacking = |name: &String, amount: &Quantity| {
-            millis(amount).unwrap_or(0) > allocatable.get(name).and_then(millis).unwrap_or(0)
-        };
-        requests.into_iter().find(|(name, amount)| is_lacking(name, amount)).map(|(name, _)| name)
+        // The broker and its sidecars run together, and each init container alone before them.
+        let together = broker.into_iter().chain(sidecars).collect();
+        let mut groups = init_containers.map(|one| vec![one]).chain([together]);
+        groups.find_map(|group| {
+            let is_lacking = |(name, amount): &(&String, i128)| {
+                *amount > allocatable.get(*name).and_then(millis).unwrap_or(0)
+            };
+            total_requests(&group).into_iter().find(is_lacking).map(|(name, _)| name)
+        })
     }
 
     /// Whether the current pod keeps other brokers from its node, and the next one will not.
@@ -203,6 +225,16 @@ mod tests {
         let elsewhere = |pool: &mut Pool| pool.node_selector = [("disk".into(), "nvme".into())].into();
         let large =
             |pool: &mut Pool| pool.resources = from_value(json!({"limits": {"memory": "9Gi"}})).unwrap();
+        let with_sidecar = |pool: &mut Pool| {
+            pool.resources = from_value(json!({"requests": {"memory": "5Gi"}})).unwrap();
+            pool.pod_template =
+                from_value(json!({"sidecars": [{"name": "a", "resources": pool.resources}]})).unwrap();
+        };
+        let with_init_container = |pool: &mut Pool| {
+            pool.resources = from_value(json!({"requests": {"memory": "5Gi"}})).unwrap();
+            pool.pod_template =
+                from_value(json!({"initContainers": [{"name": "a", "resources": pool.resources}]})).unwrap();
+        };
         let tolerant =
             |pool: &mut Pool| pool.tolerations = from_value(json!([{"operator": "Exists"}])).unwrap();
         let cordon = Some("karpenter.sh/disrupted");
@@ -213,6 +245,8 @@ mod tests {
         assert!(why(HOST, Some("dedicated"), |_| ()).contains("the taint dedicated"));
         assert!(why(HOST, None, elsewhere).contains("nodeSelector"));
         assert!(why(HOST, None, large).contains("less memory"));
+        assert!(why(HOST, None, with_sidecar).contains("less memory"));
+        assert_eq!(why(HOST, None, with_init_container), "");
         assert_eq!(why("topology.kubernetes.io/zone", None, elsewhere), "");
     }
 }

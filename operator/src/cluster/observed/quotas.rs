@@ -5,12 +5,11 @@
 
 use k8s_openapi::api::core::v1::{Pod, ResourceQuota};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
-use kube::api::ListParams;
-use kube::{Client, Error, ResourceExt};
+use kube::{Error, ResourceExt};
 
-use super::fetch;
+use super::inventory;
 use super::quota_usage::{applies_to, estimate, usage};
-use crate::cluster::names::Names;
+use crate::cluster::interface::{Kubernetes, Query};
 use crate::cluster::quantity::millis;
 
 const EXCEEDED: &str = "exceeded quota: ";
@@ -22,19 +21,17 @@ pub fn is_exceeded(message: &str) -> bool {
 
 /// Why `next` could not be created even without `current`. `message` is the error of its dry run.
 pub async fn why_no_room(
-    client: &Client,
-    names: &Names,
+    kubernetes: &impl Kubernetes,
     message: &str,
     current: &Pod,
     next: &Pod,
 ) -> Result<Option<String>, Error> {
-    match fetch::api::<ResourceQuota>(client, names).list(&ListParams::default()).await {
-        Ok(quotas) => Ok(quotas.iter().find_map(|quota| why_exceeded(quota, message, current, next))),
-        Err(Error::Api(status)) if status.is_forbidden() => Ok(Some(format!(
+    Ok(match inventory::list::<ResourceQuota>(kubernetes, Query::default()).await? {
+        Some(quotas) => quotas.items.iter().find_map(|quota| why_exceeded(quota, message, current, next)),
+        None => Some(format!(
             "{message}; the current pod may make room, but the operator is not allowed to list ResourceQuotas"
-        ))),
-        Err(e) => Err(e),
-    }
+        )),
+    })
 }
 
 fn why_exceeded(quota: &ResourceQuota, message: &str, current: &Pod, next: &Pod) -> Option<String> {

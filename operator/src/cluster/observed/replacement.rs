@@ -2,7 +2,8 @@
 //!
 //! A StatefulSet replaces a pod that is gone, but the API server may reject the new one: its PriorityClass does not
 //! exist, a quota is used up, a policy forbids it. So the operator asks by a dry run: before it deletes a pod, before it
-//! changes the template of a running one, and to find out why a pod is missing.
+//! changes the template of a running one, and to find out why a pod is missing. A running pod is also kept if the
+//! next one would lack a Secret or a ConfigMap.
 
 use std::collections::BTreeMap;
 
@@ -11,22 +12,20 @@ use k8s_openapi::api::core::v1::{
     PersistentVolumeClaim, PersistentVolumeClaimVolumeSource, Pod, PodSpec, Volume,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
-use kube::api::{Api, ObjectMeta, PostParams};
-use kube::core::NamespaceResourceScope;
-use kube::{Client, Error, Resource, ResourceExt};
-use serde::Serialize;
-use serde::de::DeserializeOwned;
+use kube::api::ObjectMeta;
+use kube::{Error, Resource, ResourceExt};
 
-use super::facts::Facts;
-use super::quotas;
+use super::facts::{Facts, PodFacts};
+use super::{quotas, references};
+use crate::cluster::interface::{Kubernetes, Object};
 use crate::cluster::names;
 use crate::cluster::names::Names;
-use crate::crd::{ChronikCluster, FIELD_MANAGER};
+use crate::crd::ChronikCluster;
 
 /// Asks whether Kubernetes would create the pods of these StatefulSets, one for each pool. Returns the reasons for the
 /// brokers for which it would not.
 pub async fn refusals(
-    client: &Client,
+    kubernetes: &impl Kubernetes,
     cluster: &ChronikCluster,
     names: &Names,
     facts: &Facts,
@@ -36,21 +35,28 @@ pub async fn refusals(
     for (pool, set) in cluster.spec.pools.iter().zip(sets) {
         // Before the first StatefulSet exists, there is no pod to lose.
         let Some(live) = facts.stateful_sets.get(&set.name_any()) else { continue };
+        let why_no_start = match set.spec.as_ref().and_then(|spec| spec.template.spec.as_ref()) {
+            Some(next) => references::why_missing(kubernetes, names, next).await?,
+            None => None,
+        };
+
         for broker in names::broker_ids(pool) {
             let name = names.pod(&pool.name, broker);
             let next = pod(set, live, &name);
-            let mut why = try_create(client, names, &next).await?;
+            let mut why = try_create(kubernetes, &next).await?;
             if let (Some(message), Some(current)) = (&why, facts.pods.get(&name))
                 && quotas::is_exceeded(message)
             {
-                why = quotas::why_no_room(client, names, message, current, &next).await?;
+                why = quotas::why_no_room(kubernetes, message, current, &next).await?;
             }
             for claim in missing_claims(set, &name, facts) {
                 if why.is_none() {
-                    why = try_create(client, names, &claim).await?;
+                    why = try_create(kubernetes, &claim).await?;
                 }
             }
-            refused.extend(why.map(|why| (broker, why)));
+            // A pod that does not run has nothing to lose, and Kubernetes reports what it waits for.
+            let is_running = facts.pods.get(&name).is_some_and(|pod| PodFacts::of(pod).not_running.is_none());
+            refused.extend(why.or(why_no_start.clone().filter(|_| is_running)).map(|why| (broker, why)));
         }
     }
     Ok(refused)
@@ -120,18 +126,9 @@ fn missing_claims(set: &StatefulSet, pod: &str, facts: &Facts) -> Vec<Persistent
 }
 
 /// Creates an object by a dry run. Returns why that is refused, if it is.
-async fn try_create<K>(client: &Client, names: &Names, object: &K) -> Result<Option<String>, Error>
-where
-    K: Resource<Scope = NamespaceResourceScope, DynamicType = ()>
-        + Clone
-        + std::fmt::Debug
-        + Serialize
-        + DeserializeOwned,
-{
-    let api: Api<K> = Api::namespaced(client.clone(), &names.namespace);
-    let dry_run = PostParams { dry_run: true, field_manager: Some(FIELD_MANAGER.to_string()) };
-    match api.create(&dry_run, object).await {
-        Ok(_) => Ok(None),
+async fn try_create(kubernetes: &impl Kubernetes, object: &impl Object) -> Result<Option<String>, Error> {
+    match kubernetes.dry_run(object).await {
+        Ok(()) => Ok(None),
         Err(Error::Api(status)) => match refusal(status.code, &status.message) {
             DryRun::Accepted => Ok(None),
             DryRun::Refused => Ok(Some(status.message.clone())),
@@ -167,7 +164,9 @@ fn refusal(code: u16, message: &str) -> DryRun {
 
 /// What a user can do so that Kubernetes creates the pod.
 pub fn next_step(why: &str) -> &'static str {
-    if why.contains("quota") {
+    if why.starts_with(references::NEEDS) {
+        ""
+    } else if why.contains("quota") {
         "; set resources of the pool so that it fits, or change the ResourceQuota"
     } else if why.contains("PriorityClass") {
         "; create the PriorityClass, or correct priorityClassName"

@@ -5,14 +5,16 @@
 
 use std::collections::BTreeMap;
 
+use k8s_openapi::api::core::v1::{Node, PersistentVolume};
 use kube::{Error, ResourceExt};
 
 use super::facts::Facts;
-use super::inventory::{self, Inventory, Query};
+use super::inventory;
 use super::members::Members;
 use super::next_pod::NextPod;
 use super::successor::{self, FreeVolume};
 use super::{displacement, disposable, nodes, selectors};
+use crate::cluster::interface::{Kubernetes, Query};
 use crate::cluster::names::{self, Names};
 use crate::crd::ChronikCluster;
 
@@ -59,7 +61,7 @@ impl Searches {
     /// Takes the next step for each broker that needs another node, and adds what is found to the facts.
     pub async fn advance(
         &mut self,
-        inventory: &impl Inventory,
+        kubernetes: &impl Kubernetes,
         cluster: &ChronikCluster,
         names: &Names,
         members: &Members,
@@ -75,11 +77,11 @@ impl Searches {
 
         for (broker, pool) in brokers {
             let search = self.0.entry(broker).or_default();
-            search.read_found(inventory, facts).await?;
+            search.read_found(kubernetes, facts).await?;
 
             let pod = NextPod { cluster, names, facts, pool, broker };
-            if successor::why_none(&pod).is_some() && search.read_pages(inventory, &pod).await? {
-                search.read_found(inventory, facts).await?;
+            if successor::why_none(&pod).is_some() && search.read_pages(kubernetes, &pod).await? {
+                search.read_found(kubernetes, facts).await?;
             }
             if !search.has_ended_a_pass {
                 facts.searching.insert(broker);
@@ -105,33 +107,33 @@ fn waits_for_free_volumes(pod: &NextPod<'_>) -> bool {
 }
 
 impl Search {
-    async fn read_found(&self, inventory: &impl Inventory, facts: &mut Facts) -> Result<(), Error> {
+    async fn read_found(&self, kubernetes: &impl Kubernetes, facts: &mut Facts) -> Result<(), Error> {
         if let Some(place) = &self.best {
-            inventory::read_node(inventory, facts, &place.node).await?;
+            inventory::read_node(kubernetes, facts, &place.node).await?;
         }
         let of_best = self.best.as_ref().map_or(&[][..], |place| &place.volumes);
         for name in [of_best, &self.beside_brokers].concat() {
-            facts.volumes.extend(inventory::volume(inventory, &name).await?.map(|volume| (name, volume)));
+            facts.volumes.extend(inventory::volume(kubernetes, &name).await?.map(|volume| (name, volume)));
         }
         Ok(())
     }
 
     /// Continues the pass. Returns whether it has found a better place.
-    async fn read_pages(&mut self, inventory: &impl Inventory, pod: &NextPod<'_>) -> Result<bool, Error> {
+    async fn read_pages(&mut self, kubernetes: &impl Kubernetes, pod: &NextPod<'_>) -> Result<bool, Error> {
         if self.stage == Stage::Volumes {
-            self.read_volumes(inventory, pod).await?;
+            self.read_volumes(kubernetes, pod).await?;
         }
         match self.stage {
             Stage::Volumes => Ok(false),
-            Stage::Nodes => self.read_nodes(inventory, pod).await,
+            Stage::Nodes => self.read_nodes(kubernetes, pod).await,
         }
     }
 
-    async fn read_volumes(&mut self, inventory: &impl Inventory, pod: &NextPod<'_>) -> Result<(), Error> {
+    async fn read_volumes(&mut self, kubernetes: &impl Kubernetes, pod: &NextPod<'_>) -> Result<(), Error> {
         let claims = successor::static_claims(pod);
-        let query = Query { limit: VOLUMES_PER_PAGE, from: self.next.take(), ..Query::default() };
+        let query = Query { limit: Some(VOLUMES_PER_PAGE), from: self.next.take(), ..Query::default() };
         if !claims.is_empty()
-            && let Some(page) = inventory.volumes(query).await?
+            && let Some(page) = inventory::list::<PersistentVolume>(kubernetes, query).await?
         {
             let free =
                 page.items.iter().filter_map(|volume| FreeVolume::of(volume, &pod.names.namespace, &claims));
@@ -150,11 +152,13 @@ impl Search {
         Ok(())
     }
 
-    async fn read_nodes(&mut self, inventory: &impl Inventory, pod: &NextPod<'_>) -> Result<bool, Error> {
+    async fn read_nodes(&mut self, kubernetes: &impl Kubernetes, pod: &NextPod<'_>) -> Result<bool, Error> {
         let labels = selectors::label_selector(pod.pool);
-        let query = Query { labels, limit: NODES_PER_PAGE, from: self.next.take(), ..Query::default() };
-        let (nodes, next) =
-            inventory.nodes(query).await?.map(|page| (page.items, page.next)).unwrap_or_default();
+        let query = Query { labels, limit: Some(NODES_PER_PAGE), from: self.next.take(), ..Query::default() };
+        let (nodes, next) = inventory::list::<Node>(kubernetes, query)
+            .await?
+            .map(|page| (page.items, page.next))
+            .unwrap_or_default();
         self.next = next;
 
         let claims = successor::static_claims(pod);

@@ -1,16 +1,16 @@
 //! Finds the nodes and racks with several brokers, and asks whether the cluster can do without each of them.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use futures::future::join_all;
 
 use super::facts::{Answer, Facts, PodFacts, SharedNode};
-use super::{fetch, nodes};
+use super::nodes;
 use crate::broker::admin::SafetyCheck;
+use crate::cluster::interface::Brokers;
 use crate::cluster::names::{self, Names};
+use crate::cluster::snapshot::Snapshot;
 use crate::crd::ChronikCluster;
-use crate::metrics::Metrics;
 
 /// The brokers of each node that has any.
 pub fn brokers_by_node(cluster: &ChronikCluster, names: &Names, facts: &Facts) -> BTreeMap<String, Vec<i32>> {
@@ -24,29 +24,21 @@ pub fn brokers_by_node(cluster: &ChronikCluster, names: &Names, facts: &Facts) -
 }
 
 /// The nodes with several brokers. The facts must have the brokers' answers.
-pub async fn ask(
-    metrics: &Arc<Metrics>,
-    cluster: &ChronikCluster,
-    names: &Names,
-    facts: &Facts,
-) -> Vec<SharedNode> {
-    ask_each(metrics, cluster, names, facts, brokers_by_node(cluster, names, facts)).await
+pub async fn ask(api: &impl Brokers, snapshot: &Snapshot) -> Vec<SharedNode> {
+    let Snapshot { cluster, names, facts, .. } = snapshot;
+    ask_each(api, snapshot, brokers_by_node(cluster, names, facts)).await
 }
 
 /// The racks with several brokers, if there is more than one rack. The facts must have the shared nodes.
-pub async fn ask_racks(
-    metrics: &Arc<Metrics>,
-    cluster: &ChronikCluster,
-    names: &Names,
-    facts: &Facts,
-) -> Vec<SharedNode> {
+pub async fn ask_racks(api: &impl Brokers, snapshot: &Snapshot) -> Vec<SharedNode> {
+    let facts = &snapshot.facts;
     let mut racks = brokers_by_rack(facts);
     if racks.len() < 2 {
         return Vec::new();
     }
     // Racks may be named after the nodes.
     racks.retain(|_, brokers| facts.shared_nodes.iter().all(|node| node.brokers != *brokers));
-    ask_each(metrics, cluster, names, facts, racks).await
+    ask_each(api, snapshot, racks).await
 }
 
 /// The registered brokers of each rack.
@@ -61,38 +53,31 @@ pub fn brokers_by_rack(facts: &Facts) -> BTreeMap<String, Vec<i32>> {
 }
 
 async fn ask_each(
-    metrics: &Arc<Metrics>,
-    cluster: &ChronikCluster,
-    names: &Names,
-    facts: &Facts,
+    api: &impl Brokers,
+    snapshot: &Snapshot,
     groups: BTreeMap<String, Vec<i32>>,
 ) -> Vec<SharedNode> {
     let shared = groups.into_iter().filter(|(_, brokers)| brokers.len() > 1);
     let calls = shared.map(|(name, brokers)| async move {
-        let pre_restart = pre_restart(metrics, cluster, names, facts, &brokers).await;
+        let pre_restart = pre_restart(api, snapshot, &brokers).await;
         SharedNode { name, brokers, pre_restart }
     });
     join_all(calls).await
 }
 
 /// Asks one of these brokers about all of them, so that the work is divided among the nodes.
-async fn pre_restart(
-    metrics: &Arc<Metrics>,
-    cluster: &ChronikCluster,
-    names: &Names,
-    facts: &Facts,
-    brokers: &[i32],
-) -> Answer<SafetyCheck> {
+async fn pre_restart(api: &impl Brokers, snapshot: &Snapshot, brokers: &[i32]) -> Answer<SafetyCheck> {
+    let Snapshot { cluster, names, facts, .. } = snapshot;
     let pools = names::brokers(cluster);
-    let (asked, admin) = brokers.iter().find_map(|id| {
+    let (asked, endpoint) = brokers.iter().find_map(|id| {
         let pod = facts.pods.get(&names.pod(&pools.get(id)?.name, id))?;
         let serves = PodFacts::of(pod).ready && facts.responds(*id);
-        Some((*id, fetch::admin(metrics, pod, facts).filter(|_| serves)?))
+        Some((*id, facts.endpoint(pod).filter(|_| serves)?))
     })?;
     // Nothing depends on a broker that is not registered.
     let with: Vec<i32> =
         brokers.iter().copied().filter(|id| *id != asked && facts.member(*id).is_some()).collect();
-    Some(match admin.pre_restart_with(asked, &with).await {
+    Some(match api.pre_restart(&endpoint, asked, &with).await {
         Ok(answer) if answer.with == with => Ok(answer),
         Ok(_) => Err(format!("the version of broker {asked} cannot check several brokers at once")),
         Err(e) => Err(e.to_string()),

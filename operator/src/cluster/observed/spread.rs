@@ -7,10 +7,11 @@ use kube::core::{Expression, Selector, SelectorExt};
 use kube::{Error, ResourceExt};
 
 use super::facts::Facts;
-use super::inventory::{self, Inventory};
+use super::inventory;
 use super::next_pod::all_have_nodes;
 use super::racks::{self, DO_NOT_SCHEDULE};
 use super::selectors::{is_selected, label_selector, untolerated_taint};
+use crate::cluster::interface::Kubernetes;
 use crate::cluster::names::{CLUSTER_LABEL, Names};
 use crate::crd::ChronikCluster;
 use crate::crd::cluster::Pool;
@@ -44,7 +45,7 @@ pub fn constraints<'a>(cluster: &ChronikCluster, names: &Names, pool: &'a Pool) 
 /// Adds a node of a domain without brokers to the facts, where such a domain would keep a broker from returning to its own, or
 /// from moving to another.
 pub async fn read_empty_domains(
-    inventory: &impl Inventory,
+    kubernetes: &impl Kubernetes,
     cluster: &ChronikCluster,
     names: &Names,
     facts: &mut Facts,
@@ -63,7 +64,7 @@ pub async fn read_empty_domains(
                     Expression::Exists(key.clone()),
                     Expression::NotIn(key, counts.into_keys().collect()),
                 ]);
-                inventory::read_some_nodes(inventory, facts, labels).await?;
+                inventory::read_some_nodes(kubernetes, facts, labels).await?;
             }
         }
     }

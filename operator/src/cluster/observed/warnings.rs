@@ -3,14 +3,13 @@
 
 use k8s_openapi::api::core::v1::{Event, Pod, Service};
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
-use kube::api::ListParams;
-use kube::{Client, Error, ResourceExt};
+use kube::{Error, ResourceExt};
 
 use super::facts::{Facts, PodFacts};
-use super::{fetch, nodes};
-use crate::cluster::names::Names;
+use super::{inventory, nodes};
+use crate::cluster::interface::{Kubernetes, Query};
+use crate::cluster::snapshot::Snapshot;
 use crate::context::truncate;
-use crate::crd::ChronikCluster;
 
 /// Earlier warnings are often about what has only not been created yet.
 const WAIT_MIN: SignedDuration = SignedDuration::from_mins(1);
@@ -19,25 +18,21 @@ const OBJECTS_MAX: usize = 8;
 
 /// `None` while the cluster has not waited for long, and if the operator may not read Events.
 pub async fn last(
-    client: &Client,
-    cluster: &ChronikCluster,
-    names: &Names,
-    facts: &Facts,
+    kubernetes: &impl Kubernetes,
+    Snapshot { now, cluster, facts, .. }: &Snapshot,
 ) -> Result<Option<String>, Error> {
     let since = cluster.status.as_ref().and_then(|status| status.waiting_since.as_ref());
-    if since.is_none_or(|since| Timestamp::now().duration_since(since.0) < WAIT_MIN) {
+    if since.is_none_or(|since| now.duration_since(since.0) < WAIT_MIN) {
         return Ok(None);
     }
 
     // A namespace may have the warnings of thousands of other objects.
     let mut events = Vec::new();
     for uid in waiting_objects(facts).into_iter().take(OBJECTS_MAX) {
-        let of_object = ListParams::default().fields(&format!("type=Warning,involvedObject.uid={uid}"));
-        match fetch::api::<Event>(client, names).list(&of_object).await {
-            Ok(found) => events.extend(found.items),
-            Err(Error::Api(status)) if status.is_forbidden() => return Ok(None),
-            Err(e) => return Err(e),
-        }
+        let of_object =
+            Query { fields: Some(format!("type=Warning,involvedObject.uid={uid}")), ..Query::default() };
+        let Some(page) = inventory::list::<Event>(kubernetes, of_object).await? else { return Ok(None) };
+        events.extend(page.items);
     }
     Ok(last_of(&events, facts))
 }

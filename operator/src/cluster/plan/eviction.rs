@@ -40,7 +40,10 @@ fn why_disk_needed(broker: &Broker) -> Option<String> {
     };
     let why = if partitions.is_empty() {
         let objections = why_not_stop(&broker.disk_loss, Unavoidable::Proceed);
-        objections.map(|reasons| reasons.join("; ")).or_else(|| broker.no_replacement.clone())?
+        objections
+            .map(|reasons| reasons.join("; "))
+            .or_else(|| broker.no_replacement.clone())
+            .or_else(|| broker.why_set_aside_stays())?
     } else {
         format!("{}; these need more replicas in sync than min.insync.replicas", partitions.join("; "))
     };

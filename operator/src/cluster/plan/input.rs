@@ -5,6 +5,7 @@ use chronik_logic_data::balance::{BalancePlan, BrokerBalance};
 use k8s_openapi::jiff::Timestamp;
 
 use crate::broker::admin::{ClusterBroker, PostRestart, Progress, SafetyCheck};
+use crate::cluster::names::DISCARD_SET_ASIDE;
 use crate::cluster::observed::facts::{Answer, NotRunning, PodFacts};
 use crate::crd::cluster::{OnNodeLost, Operation, Restart, Unavoidable, Window};
 
@@ -64,6 +65,8 @@ pub struct Broker {
     pub awaits_new_disk: bool,
     /// Whether it has started on a new disk, and has not caught up since.
     pub is_copying: bool,
+    /// How many files it has last reported in `set-aside/`, unless a user has given them up.
+    pub set_aside_files: Option<String>,
     /// Whether its pool declares that disks end with their nodes.
     pub is_disposable: bool,
     /// Why the operator would not give it a new disk now, whatever the state of the brokers.
@@ -113,6 +116,18 @@ impl Broker {
     pub fn claim_to_mark(&self) -> Option<Claim> {
         self.pod.as_ref()?.node.as_ref()?;
         self.claims.first().cloned()
+    }
+
+    /// Why its claims must not be deleted although other brokers have its replicas, with the remedy. Records that were on a
+    /// lost or emptied disk are gone already.
+    pub fn why_set_aside_stays(&self) -> Option<String> {
+        let is_gone = self.lost.as_ref().is_some_and(|lost| lost.loss != Loss::Drained);
+        let claim = &self.claims.first().filter(|claim| !claim.deleting && !is_gone)?.name;
+        let (id, files) = (self.id, self.set_aside_files.as_ref()?);
+        Some(format!(
+            "broker {id} has records in the directory set-aside/ that may exist nowhere else: save those that you need, and \
+             then run `kubectl annotate --overwrite pvc {claim} {DISCARD_SET_ASIDE}={files}`"
+        ))
     }
 
     pub fn is_voter(&self) -> bool {

@@ -3,8 +3,9 @@
 //! Each kind of operation has a file (`roll`, `scale`, `disk`, `voters`), which checks for itself that no other one is
 //! in its way. `waiting` and `window` tell why an operation has to wait. Its progress is read from the brokers'
 //! metadata and the annotations of the claims, so the operator may be killed after any step. `eviction` decides on the
-//! disruption budget, and `writes` says how a step changes Kubernetes.
+//! disruption budget, `brokers` describes the brokers for all of them, and `writes` says how a step changes Kubernetes.
 
+mod brokers;
 mod disk;
 mod eviction;
 mod input;
@@ -16,15 +17,15 @@ mod window;
 mod writes;
 
 #[cfg(test)]
-pub(super) mod tests;
+mod tests;
 
+pub use brokers::describe;
 use chronik_client::Move;
 pub use eviction::{disruptable, protects_unready, released_pods, why_disks_stay, why_not_stop};
 pub use input::{Broker, Claim, ConfigVerdict, Input, Lease, Loss, LostDisk, Space, Spread, Wanted};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 pub use roll::Delete;
 pub use waiting::list_partitions;
-pub use writes::Write;
 
 use crate::broker::admin::Maintenance;
 use crate::crd::cluster::{Operation, OperationKind, Step};

@@ -124,6 +124,10 @@ pub fn down(input: &Input<'_>) -> Decision {
 
 /// Stops a broker without replicas, by marking its data claim.
 fn retire(input: &Input<'_>, broker: &Broker) -> Decision {
+    // This comes before the stop, so that a user can still read the files in the broker's pod.
+    if let Some(why) = broker.why_set_aside_stays() {
+        return input.wait(OperationKind::ScaleDown, broker.id, Step::Blocked, vec![why]);
+    }
     let wait = |why: Vec<String>| input.wait(OperationKind::ScaleDown, broker.id, Step::Pending, why);
     if let Some(why) = why_not_all_in_service(input).filter(|_| broker.is_ready()) {
         return wait(why);
@@ -277,6 +281,11 @@ fn remove(input: &Input<'_>, broker: &Broker) -> Decision {
         None if claims.is_empty() => {
             wait(Step::Removing, format!("the claims of pod {} are being deleted", broker.pod_name))
         }
-        None => input.act(OperationKind::ScaleDown, broker.id, Step::Removing, Action::DeleteClaims(claims)),
+        None => match broker.why_set_aside_stays() {
+            Some(why) => wait(Step::Blocked, why),
+            None => {
+                input.act(OperationKind::ScaleDown, broker.id, Step::Removing, Action::DeleteClaims(claims))
+            }
+        },
     }
 }

@@ -164,9 +164,8 @@ impl Input<'_> {
             addresses.extend(present.filter_map(|one| one.strip_prefix(&prefix)).map(str::to_string));
         }
 
-        let addresses =
-            addresses.iter().flat_map(|list| list.split(',')).filter_map(|one| one.rsplit_once(':'));
-        hosts.extend(addresses.map(|(host, _)| host.trim_matches(['[', ']']).to_string()));
+        let addresses = addresses.iter().flat_map(|list| list.split(','));
+        hosts.extend(addresses.filter_map(address::host).map(str::to_string));
         hosts.into_iter().map(|host| host.trim_end_matches('.').to_string()).collect()
     }
 }

@@ -1,9 +1,11 @@
-//! What a secured cluster needs in addition: the keys of its certificate authorities (`keys`), the certificates that
-//! the brokers mount (`files`), and the broker settings for TLS, authentication and authorization (`settings`).
-//! `apply::secrets` stores the keys and certificates.
+//! What a secured cluster needs in addition: the keys of its certificate authorities (`keys`), the certificates that the brokers
+//! mount (`files`, and `provided` for those of the user), the Secrets with both (`secrets`), and the broker settings for TLS,
+//! authentication and authorization (`settings`).
 
 pub(super) mod files;
-pub(super) mod keys;
+mod keys;
+mod provided;
+pub(super) mod secrets;
 pub mod settings;
 #[cfg(test)]
 mod tests;

@@ -7,14 +7,15 @@ use tokio::net::{TcpListener, TcpStream};
 
 use super::files::{ADMIN, Files, Input, PEER};
 use super::keys::{Keys, StepInput};
-use super::settings;
+use super::secrets::Secrets;
+use super::{provided, settings};
 use crate::certificates::{Authority, OPERATOR_FILE, Purpose, Usage, covers, expiry};
-use crate::cluster::apply::secrets;
 use crate::cluster::build::tests::{objects_of, secured, small};
 use crate::cluster::names::{Names, PEER_TLS, TLS_DIR};
 use crate::cluster::observed::facts::Facts;
 use crate::cluster::observed::peer_tls::PeerTls::{Allowed, Disabled, Preferred, Required};
 use crate::cluster::observed::peer_tls::{PeerTls, uses_operator_listener};
+use crate::cluster::snapshot::Snapshot;
 use crate::crd::ChronikCluster;
 
 const DAY: SignedDuration = SignedDuration::from_hours(24);
@@ -270,7 +271,7 @@ fn an_unusable_secret_is_explained() {
     let check = |certificate: &str, key: &str| {
         let data = [("tls.crt", certificate), ("tls.key", key)]
             .map(|(name, text)| (name.into(), ByteString(text.into())));
-        secrets::checked(Some(&Secret { data: Some(data.into()), ..Secret::default() }), Role::Server)
+        provided::checked(Some(&Secret { data: Some(data.into()), ..Secret::default() }), Role::Server)
             .map_err(|e| format!("{e:#}"))
     };
     assert_eq!(check(&good.certificate, &good.key), Ok(good.certificate.clone() + &good.key));
@@ -290,4 +291,34 @@ fn a_given_certificate_that_has_expired_keeps_no_broker_from_starting() {
     assert_eq!(world.files[FILE], world.given[FILE]);
     assert_eq!(world.after(2).1, [ADMIN, FILE]);
     assert!(expiry(&world.files[FILE]) > Some(world.at.now) && world.after(0).1.is_empty());
+}
+
+#[test]
+fn a_given_certificate_without_an_advertised_name_replaces_none_that_has_it() {
+    const FILE: &str = "listener-internal.pem";
+    let mut cluster = small();
+    cluster.spec.listeners[0].tls = Some(from_value(json!({"secretName": "server"})).unwrap());
+    let (snapshot, now) = (Snapshot::of(cluster, Facts::default()), Timestamp::now());
+    let copy = |host: &str, before: &Files| {
+        let given = Authority::new(now).unwrap().issue("a", Usage::Server(&[host.into()]), 1, now).unwrap();
+        let data = [("tls.crt", given.certificate), ("tls.key", given.key)]
+            .map(|(name, text)| (name.into(), ByteString(text.into())));
+        let secret = Secret { data: Some(data.into()), ..Secret::default() };
+        provided::copy(&snapshot, &Secrets([("server".into(), Ok(Some(secret)))].into()), before)
+    };
+    let (complete, short) = ("*.demo-brokers.shop.svc.cluster.local", "*.demo-brokers.shop.svc");
+    let host = "demo-main-0.demo-brokers.shop.svc.cluster.local";
+
+    let first = copy(complete, &Files::new());
+    assert!(first.problems.is_empty() && first.uncovered_names.is_empty());
+    let refused = copy(short, &first.files);
+    assert_eq!(refused.files, first.files);
+    assert!(refused.problems[0].contains(host), "{:?}", refused.problems);
+    assert_ne!(copy(complete, &first.files).files[FILE], first.files[FILE]);
+
+    // Clients that check no names work with such a certificate, and with its renewal.
+    let first = copy(short, &Files::new());
+    let renewed = copy(short, &first.files);
+    assert_ne!(renewed.files[FILE], first.files[FILE]);
+    assert!(renewed.problems.is_empty() && renewed.uncovered_names[0].contains(host));
 }

@@ -19,15 +19,15 @@ use problem::Problem;
 pub use problems::LASTING_BLOCKERS;
 use problems::{describe, problems};
 
-use super::apply;
-use super::apply::live;
 use super::blocker::Blocker;
 use super::desired::tier::{self, restore};
 use super::desired::{address, storage};
+use super::execute::Applied;
 use super::names::{self, Names};
 use super::observed::facts::{Answers, Facts, NotRunning, PodFacts, recorded_disk};
 use super::observed::members::Members;
-use super::observed::nodes;
+use super::observed::{founding, nodes};
+use super::phases::live;
 use super::plan::{ConfigVerdict, Decision};
 use crate::crd::cluster::{
     BrokerStatus, ChronikClusterStatus, DiskCopy, Engine, LeaseStatus, Listener, ListenerStatus, Operation,
@@ -40,14 +40,13 @@ pub struct Input<'a> {
     pub cluster: &'a ChronikCluster,
     pub names: &'a Names,
     pub facts: &'a Facts,
-    pub cluster_id: Option<&'a str>,
     pub blocker: Option<&'a Blocker>,
     pub config_verdict: &'a ConfigVerdict,
     /// Why Kubernetes would not create the next pods of some brokers.
     pub refused: &'a BTreeMap<i32, String>,
     /// Whether a changed pod template is not applied because Kubernetes would refuse its pods.
     pub template_withheld: bool,
-    pub applied: &'a apply::Outcome,
+    pub applied: &'a Applied,
     /// Why some volumes cannot grow.
     pub cannot_grow: &'a [String],
     pub decision: &'a Decision,
@@ -55,6 +54,8 @@ pub struct Input<'a> {
     pub other_waits: &'a [Operation],
     pub lease: Option<&'a LeaseStatus>,
     pub security: Option<&'a SecurityStatus>,
+    /// Which advertised names the certificates that the user has provided lack.
+    pub uncovered_names: &'a [String],
     pub members: &'a Members,
     /// Whether it is not known yet what some pod should run.
     pub revision_unknown: bool,
@@ -93,7 +94,12 @@ pub fn status(input: &Input<'_>) -> ChronikClusterStatus {
 
     let mut status = ChronikClusterStatus {
         observed_generation: input.cluster.metadata.generation,
-        cluster_id: input.cluster_id.map(str::to_string).or(old.cluster_id),
+        first_broker_id: old
+            .first_broker_id
+            .or(old.cluster_id.as_ref().map(|_| names::first_broker(input.cluster))),
+        founded: old.founded
+            || (old.cluster_id.is_some() && founding::has_disk(input.cluster, input.names, input.facts)),
+        cluster_id: old.cluster_id,
         replicas: brokers.len().try_into().ok(),
         minimum_sizes: super::desired::storage::minimum_sizes(input.cluster, input.names, input.facts),
         ready: Some(format!("{ready}/{}", brokers.len())),
@@ -104,7 +110,6 @@ pub fn status(input: &Input<'_>) -> ChronikClusterStatus {
         waiting_since: None,
         security: input.security.cloned(),
         lease: input.lease.cloned(),
-        first_broker_id: old.first_broker_id.or(input.cluster_id.map(|_| names::first_broker(input.cluster))),
         default_resources: old.default_resources,
         active_pools,
         conditions: old.conditions,
@@ -303,6 +308,9 @@ fn config_applied(input: &Input<'_>) -> (bool, Why) {
             false,
             ("Rolling", "allTopics is applied when all brokers have restarted with the tier".to_string()),
         ),
+        live::Outcome::Applied { kept, .. } if !kept.is_empty() => {
+            (true, (live::RETENTION_KEPT, live::describe_kept(kept)))
+        }
         live::Outcome::Applied { .. } => {
             (true, ("Applied", "live settings and WAL profiles match the spec".to_string()))
         }
@@ -339,7 +347,9 @@ fn paused(input: &Input<'_>) -> Why {
 fn wal_engine(input: &Input<'_>, brokers: &[BrokerStatus], before: &[Condition]) -> Option<(bool, Why)> {
     let engines: BTreeSet<&str> = brokers.iter().filter_map(|b| b.wal_engine.as_deref()).collect();
     let required = input.cluster.spec.io.engine == Engine::Required;
-    let failing = brokers.iter().find(|b| b.phase == "Failing").and_then(|b| b.message.clone());
+    // Brokers that fail for lack of their disks say nothing about the engine.
+    let has_disks = !founding::has_lost_all_disks(input.cluster, input.names, input.facts);
+    let failing = brokers.iter().find(|b| has_disks && b.phase == "Failing").and_then(|b| b.message.clone());
     if engines.is_empty() {
         if failing.is_none() && before.iter().any(|c| c.type_ == "WalEngine") {
             return None;

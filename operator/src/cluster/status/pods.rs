@@ -11,7 +11,7 @@ use crate::cluster::observed::facts::{
 };
 use crate::cluster::observed::next_pod::NextPod;
 use crate::cluster::observed::successor::is_default;
-use crate::cluster::observed::{displacement, disposable, marks, nodes, replacement};
+use crate::cluster::observed::{displacement, disposable, marks, nodes, references, replacement};
 use crate::crd::cluster::{Operation, OperationKind, Pool, Step};
 
 /// How long a running sidecar may be unready, or a new pod without its claims or its seccomp profile, until a user has to look at it.
@@ -37,6 +37,9 @@ pub fn pod_problems(input: &Input<'_>, pool: &Pool, id: i32) -> Vec<Problem> {
 
     if let Some(why) = input.refused.get(&id) {
         let effect = match pod {
+            Some(_) if why.starts_with(references::NEEDS) => {
+                "is kept as it is, because the next one could not start"
+            }
             Some(_) => "is kept as it is, because Kubernetes would not create the next one",
             None => "is not created by Kubernetes",
         };

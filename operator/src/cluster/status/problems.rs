@@ -3,18 +3,19 @@
 use chronik_logic_data::health::Fault;
 use chronik_logic_data::metadata::Impairment;
 use k8s_openapi::jiff::SignedDuration;
+use kube::ResourceExt;
 
 use super::pods::{awaits_new_node, has_unusable_disk, pod_problems};
 use super::problem::Problem;
 use super::{GROWING, Input};
-use crate::cluster::apply::live;
 use crate::cluster::blocker::Blocker;
 use crate::cluster::desired::storage;
 use crate::cluster::desired::tier::{guard, restore};
 use crate::cluster::names;
 use crate::cluster::observed::facts::{NotRunning, PodFacts, SharedNode, recorded_disk};
 use crate::cluster::observed::foreign_claims::VOLUME_CONFLICT;
-use crate::cluster::observed::{marks, nodes, racks};
+use crate::cluster::observed::{founding, marks, nodes, racks};
+use crate::cluster::phases::live;
 use crate::cluster::plan::{ConfigVerdict, why_not_stop};
 use crate::crd::cluster::{BrokerStatus, Operation, OperationKind};
 
@@ -24,6 +25,11 @@ const GROWTH_MAX: SignedDuration = SignedDuration::from_mins(5);
 /// All problems, the most severe one first.
 pub fn problems(input: &Input<'_>, brokers: &[BrokerStatus]) -> Vec<Problem> {
     let mut problems = spec_problems(input);
+    // The advice for single brokers and their disks assumes that others have the records.
+    if founding::has_lost_all_disks(input.cluster, input.names, input.facts) {
+        problems.push(Problem::severe(founding::NO_DISK_LEFT, founding::choices(input.cluster)));
+        return problems;
+    }
     for operation in input.operations().filter(|operation| operation.is_blocked()) {
         problems.push(Problem::severe(blocked_reason(input, operation), describe(operation)));
     }
@@ -80,6 +86,8 @@ fn spec_problems(input: &Input<'_>) -> Vec<Problem> {
         problems.push(problem(reason, message));
     }
 
+    problems.extend(paused_without_pods(input).map(|why| Problem::severe("Paused", why)));
+
     if let ConfigVerdict::Invalid(errors) = input.config_verdict {
         let effect = "the brokers keep their current configuration";
         problems.push(Problem::severe("InvalidConfig", format!("{}; {effect}", errors.join("; "))));
@@ -92,12 +100,24 @@ fn spec_problems(input: &Input<'_>) -> Vec<Problem> {
     problems
 }
 
+/// A StatefulSet that was deleted with its pods is not created again while the cluster is paused.
+fn paused_without_pods(Input { cluster, names, facts, blocker, .. }: &Input<'_>) -> Option<String> {
+    let is_paused_by_user = cluster.spec.paused && !cluster.annotations().contains_key(names::RECOVERING);
+    let brokers = names::brokers(cluster).into_iter().filter(|_| is_paused_by_user && blocker.is_none());
+    let missing = brokers.filter(|(id, pool)| !facts.pods.contains_key(&names.pod(&pool.name, id)));
+    let set = missing
+        .map(|(_, pool)| names.stateful_set(&pool.name))
+        .find(|set| !facts.stateful_sets.contains_key(set))?;
+    Some(format!("StatefulSet {set} does not exist, so its brokers do not start: set spec.paused to false"))
+}
+
 /// What a user has to look at although the brokers may be ready.
 fn latent_problems(input: &Input<'_>) -> Vec<Problem> {
     let mut problems = Vec::new();
     problems.extend(producers_rejected(input).map(|why| Problem::latent("ProducersRejected", why)));
     problems.extend(record_losses(input));
     problems.extend(broker_faults(input));
+    problems.extend(input.uncovered_names.iter().map(|why| Problem::latent("CertificateLacksName", why)));
 
     let spec = &input.cluster.spec;
     problems.extend(guard::unreadable(spec, input.facts).map(|why| Problem::latent("TierMissing", why)));

@@ -23,7 +23,7 @@ struct Scenario {
     config_verdict: ConfigVerdict,
     refused: BTreeMap<i32, String>,
     template_withheld: bool,
-    applied: apply::Outcome,
+    applied: Applied,
     cannot_grow: Vec<String>,
     decision: Decision,
     other_waits: Vec<Operation>,
@@ -61,8 +61,10 @@ fn healthy() -> Scenario {
         cluster: Some(cluster),
         ..Answers::default()
     };
+    let mut known = small();
+    known.status.get_or_insert_default().cluster_id = Some("id".into());
     Scenario {
-        cluster: small(),
+        cluster: known,
         facts: Facts {
             pods: BTreeMap::from([("demo-main-0".to_string(), running)]),
             answers: BTreeMap::from([(0, answers)]),
@@ -73,12 +75,12 @@ fn healthy() -> Scenario {
         config_verdict: ConfigVerdict::NotNeeded,
         refused: BTreeMap::new(),
         template_withheld: false,
-        applied: apply::Outcome::default(),
+        applied: Applied::default(),
         cannot_grow: vec![],
         decision: Decision::Nothing,
         other_waits: vec![],
         revision_unknown: false,
-        live: live::Outcome::Applied { altered: vec![] },
+        live: live::Outcome::Applied { altered: vec![], kept: vec![] },
         unplaced: BTreeMap::new(),
         disks_stay: None,
         now: at("2026-01-01T12:00:00Z"),
@@ -98,7 +100,7 @@ impl Scenario {
             cluster: &self.cluster,
             names: &Names::of(&self.cluster, "cluster.local"),
             facts: &self.facts,
-            cluster_id: Some("id"),
+            uncovered_names: &[],
             blocker: self.blocker.as_ref(),
             config_verdict: &self.config_verdict,
             refused: &self.refused,

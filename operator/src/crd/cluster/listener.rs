@@ -36,6 +36,8 @@ use crate::crd::settings;
      || (!has(self.ingressClassName) && (self.type in ['route', 'tlsroute'] || !has(self.bootstrapHost)))")
     .message("ingressClassName can only be set for listeners of type ingress, and bootstrapHost for ingress, \
               route and tlsroute"))]
+#[x_kube(validation = Rule::new("self.type in ['nodeport', 'loadbalancer'] || !has(self.externalTrafficPolicy)")
+    .message("externalTrafficPolicy can only be set for listeners of type nodeport or loadbalancer"))]
 #[x_kube(validation = Rule::new("(self.type == 'tlsroute') == has(self.parentRefs)")
     .message("parentRefs must be set for listeners of type tlsroute, and only for them"))]
 pub struct Listener {
@@ -94,6 +96,10 @@ pub struct Listener {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 65535))]
     pub first_node_port: Option<i32>,
+    /// The `externalTrafficPolicy` of each broker's Service. With `Local`, brokers see the addresses of their clients, but a node
+    /// port answers only on its broker's node. Default: `Local`, except for node ports whose `hostTemplate` lacks `{nodeAddress}`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub external_traffic_policy: Option<TrafficPolicy>,
     /// Annotations of the bootstrap Service. Internal listeners share one.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[schemars(extend("maxProperties" = 32))]
@@ -191,4 +197,20 @@ pub enum ListenerType {
     Route,
     /// Reached through a TLSRoute of Gateway API for each broker.
     Tlsroute,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub enum TrafficPolicy {
+    Local,
+    Cluster,
+}
+
+impl TrafficPolicy {
+    /// As in a Service.
+    pub fn name(self) -> &'static str {
+        match self {
+            TrafficPolicy::Local => "Local",
+            TrafficPolicy::Cluster => "Cluster",
+        }
+    }
 }

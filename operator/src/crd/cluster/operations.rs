@@ -90,7 +90,8 @@ pub struct OnNodeLost {
     /// How long the node must have been lost, such as `90s`, `10m` or `1h30m`. Pools with `storage.disposable` do not wait.
     #[schemars(length(min = 2), regex(pattern = "^([0-9]{1,4}h)?([0-9]{1,4}m)?([0-9]{1,5}s)?$"))]
     pub after: String,
-    /// Also replace the disk of a cluster's only broker. It starts without its topics and records.
+    /// Also replace the disk of a cluster's only broker, and start again if no broker has a disk left. The cluster then has a new
+    /// id, and none of its topics and records.
     pub allow_unreplicated_loss: bool,
 }
 

@@ -1,4 +1,4 @@
-//! Requests and limits of a container. `cpu: 0.5` is accepted as in a pod, and `memory: 2GB` is refused with a hint.
+//! Requests and limits of a container. `cpu: 0.5` is accepted as in a pod, and `memory: 2GB` is refused.
 
 use k8s_openapi::api::core::v1::{Container, ResourceRequirements};
 use schemars::{Schema, SchemaGenerator};
@@ -12,15 +12,12 @@ use crate::crd::settings;
 const AMOUNTS: [&str; 2] = ["limits", "requests"];
 
 pub fn schema(generator: &mut SchemaGenerator) -> Schema {
+    // Before Kubernetes 1.34, a CEL rule for an int-or-string in a list of containers exceeds the API server's cost budget.
     let bytes = json!({
         "x-kubernetes-int-or-string": true,
         "maxLength": 64,
-        "x-kubernetes-validations": [{
-            // The status of an object that an older schema has accepted must still be writable.
-            "rule": "type(self) == int || isQuantity(self) || (oldSelf.hasValue() && oldSelf.value() == self)",
-            "optionalOldSelf": true,
-            "message": "must be a size such as 512Mi or 2Gi: the unit has no B"
-        }]
+        "pattern": r"^[-+]?([0-9]+(\.[0-9]*)?|\.[0-9]+)([KMGTPE]i|[numkMGTPE]|[eE][-+]?[0-9]+)?$",
+        "description": "A size such as 512Mi or 2Gi: the unit has no B.",
     });
     // Only a field without a type can be a string or a fraction. `cluster::validate` reports the invalid values that this admits.
     let amounts = json!({

@@ -17,9 +17,12 @@ pub struct ChronikClusterStatus {
     /// The `metadata.generation` that this status refers to; -1 until an operator has seen the object.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub observed_generation: Option<i64>,
-    /// Kafka cluster id. Set once, before the first broker starts.
+    /// Kafka cluster id. Set before the first broker starts. It changes only if the cluster starts again after losing all its disks.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cluster_id: Option<String>,
+    /// Whether a broker has had a disk of the cluster with this id. From then on, no broker founds it again on an empty disk.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub founded: bool,
     /// The broker that bootstrapped the cluster. Set once.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub first_broker_id: Option<i32>,

@@ -6,10 +6,12 @@ use chronik_logic_data::link::status::some_of;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt;
 
-use super::{AZURE_ACCOUNT, ENDPOINT, URL, is_founded};
+use super::{AZURE_ACCOUNT, ENDPOINT, URL};
 use crate::cluster::blocker::Blocker;
+use crate::cluster::desired::settings::static_settings;
 use crate::cluster::names::{self, DISK_UUID, Names};
 use crate::cluster::observed::facts::Facts;
+use crate::cluster::observed::founding;
 use crate::crd::{ChronikCluster, ChronikClusterSpec};
 
 pub const IN_USE: &str = "TierInUse";
@@ -65,16 +67,13 @@ pub fn outdated_claims<'a>(
     claims
 }
 
-/// The store that the brokers would lose with the `wanted` static settings, unless the user has permitted that.
-pub fn store_at_stake(
-    cluster: &ChronikCluster,
-    names: &Names,
-    facts: &Facts,
-    wanted: &BTreeMap<String, String>,
-) -> Option<String> {
-    let current = current_store(cluster, names, facts).filter(|_| is_founded(cluster, names, facts))?;
+/// The store that the brokers would lose with the settings of the spec, unless the user has permitted that.
+pub fn store_at_stake(cluster: &ChronikCluster, names: &Names, facts: &Facts) -> Option<String> {
+    let current =
+        current_store(cluster, names, facts).filter(|_| founding::has_disk(cluster, names, facts))?;
     let is_permitted = cluster.annotations().get(LEAVE) == Some(&current);
-    (store(wanted).as_ref() != Some(&current) && !is_permitted).then_some(current)
+    (store(&static_settings(&cluster.spec, "")).as_ref() != Some(&current) && !is_permitted)
+        .then_some(current)
 }
 
 /// Why the brokers have to keep this store, by [`Facts::topics_in_tier`].
@@ -119,14 +118,13 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::cluster::desired::settings::static_settings;
     use crate::cluster::desired::tier::testing::{running, tiered};
 
     const STORE: &str = "s3://bucket/prefix";
 
     fn at_stake(cluster: &ChronikCluster, facts: &Facts) -> Option<String> {
         let names = Names::of(cluster, "cluster.local");
-        store_at_stake(cluster, &names, facts, &static_settings(&cluster.spec, "id"))
+        store_at_stake(cluster, &names, facts)
     }
 
     fn with_tier(tier: Value) -> ChronikCluster {

@@ -2,9 +2,10 @@
 
 use k8s_openapi::jiff::Timestamp;
 
-use super::{RESTORE_AT, RESTORE_CHOICE, RESTORE_FROM, is_founded};
+use super::{RESTORE_AT, RESTORE_CHOICE, RESTORE_FROM};
 use crate::cluster::names::Names;
 use crate::cluster::observed::facts::Facts;
+use crate::cluster::observed::founding;
 use crate::crd::cluster::RestoreChoice;
 use crate::crd::{ChronikCluster, ChronikClusterSpec};
 
@@ -20,7 +21,7 @@ pub fn is_requested(spec: &ChronikClusterSpec) -> bool {
 /// would only restart them.
 pub fn as_founded(cluster: &ChronikCluster, names: &Names, facts: &Facts) -> ChronikCluster {
     let mut founded = cluster.clone();
-    if is_founded(cluster, names, facts) {
+    if founding::has_disk(cluster, names, facts) {
         let mut applied = facts.applied_settings();
         // No broker starts with these, so they must not stay.
         if applied.get(RESTORE_FROM) == applied.get("chronik.cluster.id") {

@@ -75,6 +75,11 @@ pub fn check(input: &Input<'_>, broker: &Broker, lost: &LostDisk) -> Result<(), 
             check_new_pod(broker, lost),
             check_other_brokers(input, lost),
         ]);
+        checks.extend(
+            broker
+                .why_set_aside_stays()
+                .map(|why| lost.blocked(&format!("{why}. To keep the disk instead, {}", lost.remedy()))),
+        );
     }
 
     // The others need not be asked if there are none, or if the broker is not a member of their cluster. `joining` is

@@ -1,20 +1,14 @@
 //! Brokers for the tests of the planner.
 
 mod disposable;
-mod histories;
 mod operations;
-mod planted;
-mod properties;
 mod roll;
 mod shared_nodes;
-mod world;
 
 use std::sync::LazyLock;
 
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 
-pub use self::properties::snapshots;
-pub use self::world::{MIN_IN_SYNC, Snapshot};
 use super::*;
 use crate::broker::admin::{ClusterBroker, PartitionReason, PostRestart, Progress, SafetyCheck};
 use crate::cluster::observed::facts::{NotRunning, PodFacts};

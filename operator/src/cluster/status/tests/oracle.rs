@@ -1,13 +1,13 @@
-//! Compares the conditions with what clients would find, in the random histories of the planner's model. A condition must be true
+//! Compares the conditions with what clients would find, in the random histories of the seeded model. A condition must be true
 //! exactly when its statement is.
 
 use proptest::prelude::*;
 
 use super::*;
 use crate::broker::admin::{PartitionCounts, PartitionReason, SafetyCheck};
-use crate::cluster::plan::tests::{MIN_IN_SYNC, Snapshot, snapshots};
+use crate::cluster::tests::{ClientView, MIN_IN_SYNC, client_views};
 
-/// What Kubernetes adds to a snapshot.
+/// What Kubernetes adds to the view of the clients.
 #[derive(Clone, Debug)]
 struct Pods {
     /// Whether it still shows the pods of dead brokers as ready.
@@ -21,16 +21,16 @@ fn pods() -> impl Strategy<Value = Pods> {
 }
 
 /// A broker without a disk leaves the StatefulSet before it leaves the cluster.
-fn runs(world: &Snapshot, id: usize) -> bool {
+fn runs(world: &ClientView, id: usize) -> bool {
     world.running.get(id) == Some(&true)
 }
 
-fn has_quorum(world: &Snapshot, without: Option<usize>) -> bool {
+fn has_quorum(world: &ClientView, without: Option<usize>) -> bool {
     world.voters.iter().filter(|id| runs(world, **id) && Some(**id) != without).count() * 2
         > world.voters.len()
 }
 
-fn takes_records(world: &Snapshot, without: Option<usize>) -> bool {
+fn takes_records(world: &ClientView, without: Option<usize>) -> bool {
     let mut partitions = world.partitions.iter();
     has_quorum(world, without)
         && partitions
@@ -38,7 +38,7 @@ fn takes_records(world: &Snapshot, without: Option<usize>) -> bool {
 }
 
 /// The brokers' metadata. Without a quorum it does not change, and shows no fault.
-fn metadata(world: &Snapshot) -> admin::Cluster {
+fn metadata(world: &ClientView) -> admin::Cluster {
     let is_current = has_quorum(world, None);
     let broker = |&id: &usize| ClusterBroker {
         id: id as i32,
@@ -62,7 +62,7 @@ fn metadata(world: &Snapshot) -> admin::Cluster {
 }
 
 /// What the operator observes of the world.
-fn observe(world: &Snapshot, pods: &Pods) -> Scenario {
+fn observe(world: &ClientView, pods: &Pods) -> Scenario {
     let mut scenario = healthy();
     scenario.cluster.spec.pools[0].replicas = world.running.len() as i32;
     let (ready_pod, answers) =
@@ -94,7 +94,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(chronik_rig::level::cases(200)))]
 
     #[test]
-    fn conditions_are_true_exactly_when_their_statements_are(history in snapshots(), pods in pods()) {
+    fn conditions_are_true_exactly_when_their_statements_are(history in client_views(), pods in pods()) {
         let mut last = None;
         for world in &history {
             let mut scenario = observe(world, &pods);

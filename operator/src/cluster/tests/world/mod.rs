@@ -1,48 +1,94 @@
-//! A model of one pool in Kubernetes, against which the operator's real observation, plan and status run.
+//! A model of one pool in Kubernetes and of its brokers. It implements the reconciler's two interfaces, and nothing else of the
+//! operator.
 //!
 //! | module | job |
 //! |---|---|
-//! | `kubernetes`, `objects` | nodes, volumes, claims and pods, and what the API server shows of them |
+//! | `kubernetes`, `stored` | nodes, volumes, claims, pods and the other objects, with their controllers |
+//! | `api_server`, `objects`, `requests` | the interface to Kubernetes: what it shows, and what requests do |
 //! | `brokers` | the quorum and the partitions |
-//! | `operator` | one reconciliation, which may be killed before any write |
+//! | `admin` | the interface to the brokers |
+//! | `events` | what users and faults do |
 //! | `rules` | rejects the steps that do harm |
 //! | `person` | does what the status asks for |
 
+mod admin;
+mod api_server;
 mod brokers;
+mod events;
 mod kubernetes;
 mod objects;
-mod operator;
 mod person;
+mod requests;
 mod rules;
+mod stored;
 
-use std::collections::BTreeSet;
+use std::any::Any;
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{LazyLock, Mutex};
 
+use chronik_base_threads::lock;
 use chronik_logic_data::empty_volumes;
+use futures::FutureExt;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use serde_json::{from_value, json};
 
+pub use self::admin::{DiskLoss, PreRestart, Responds};
 pub use self::brokers::MIN_IN_SYNC;
 use self::brokers::{Brokers, MOUNTS};
-pub use self::kubernetes::{Denied, Kind, Setup};
-use self::kubernetes::{Kubernetes, Node, Phase, SIZE, Volume};
-use self::objects::{CLASS, LABEL, gibibytes};
-pub use self::operator::Bug;
-use self::operator::Operator;
+use self::kubernetes::{BROKEN, Kubernetes, SIZE};
+pub use self::kubernetes::{Denied, Kind, Phase, Setup};
+use self::objects::{CLASS, gibibytes};
+pub use self::objects::{broker_of, pod_status};
 pub use self::person::Help;
-use crate::cluster::build::tests::small;
-use crate::cluster::names::BOOTSTRAP;
+pub use self::requests::ClaimPatch;
+use crate::cluster::build::tests::{options, small};
+use crate::cluster::names::{self, BOOTSTRAP};
 use crate::cluster::observed::racks::testing::spread_over;
+use crate::cluster::observed::search::Searches;
 use crate::cluster::plan::Lease;
+use crate::cluster::reconcile::Reconciler;
 use crate::crd::ChronikCluster;
-use crate::crd::cluster::{Pool, Restart};
+use crate::crd::cluster::Pool;
+use crate::metrics::Metrics;
 
 pub const BROKERS_MAX: usize = 5;
 pub const ZONES: usize = 3;
+pub const RETENTION: &str = "log.retention.ms";
 const MISMATCH: &str = "the WAL belongs to another disk";
 
 /// What a step has done that it must not.
 pub type Harm = String;
+
+/// A planted bug falsifies what passes through the interfaces, which has the effect of removing the check that depends on it.
+/// It is given each answer, and each list of objects.
+pub type Bug = fn(&World, &mut dyn Any);
+
+/// The process of the operator.
+#[derive(Clone, Debug, Default)]
+pub struct Operator {
+    pub bug: Option<Bug>,
+    /// After so many more writes it is killed, and stays down until this is `None` again.
+    pub writes_left: Option<usize>,
+    searches: Searches,
+    /// The requests for nodes and volumes in the last reconciliation, and the objects that they have returned.
+    pub reads: (usize, usize),
+    /// The reasons of the Events that it has recorded.
+    pub events: Vec<String>,
+}
+
+impl Operator {
+    /// Whether it is still alive for a write, which brings its end closer if it `is_counted`.
+    fn may_write(&mut self, is_counted: bool) -> bool {
+        let is_alive = self.writes_left != Some(0);
+        self.writes_left = self.writes_left.map(|left| left.saturating_sub(is_counted.into()));
+        is_alive
+    }
+}
+
+/// The world during a reconciliation.
+struct Model<'a>(RefCell<&'a mut World>);
 
 #[derive(Clone, Debug)]
 pub struct World {
@@ -62,11 +108,15 @@ pub struct World {
     /// The volumes of brokers of whose claims the operator has deleted one.
     condemned: BTreeSet<usize>,
     has_left_rack: bool,
+    /// Whether the ChronikCluster was created again when no claim was left, so that nothing could tell of the old cluster.
+    has_forgotten_cluster: bool,
+    /// The first rule that was broken.
+    harm: Option<Harm>,
 }
 
 /// What clients would find in a [`World`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Snapshot {
+pub struct ClientView {
     /// For each broker of the StatefulSet, whether it runs.
     pub running: Vec<bool>,
     pub registered: BTreeSet<usize>,
@@ -78,6 +128,11 @@ pub struct Snapshot {
 impl World {
     /// A cluster that is ready, with a node for each broker.
     pub fn new(setup: Setup) -> World {
+        static READY: Mutex<BTreeMap<Setup, World>> = Mutex::new(BTreeMap::new());
+        lock(&READY).entry(setup).or_insert_with(|| World::start(setup)).clone()
+    }
+
+    fn start(setup: Setup) -> World {
         let mut cluster = if setup.is_spread { spread_over(&[]) } else { small() };
         let volume = json!({"storageClassName": CLASS, "size": gibibytes(SIZE)});
         let pool = &mut cluster.spec.pools[0];
@@ -87,10 +142,10 @@ impl World {
         pool.storage.disposable = setup.is_disposable;
 
         let mut world = World {
-            now: super::now(),
+            now: "2026-01-01T12:00:00Z".parse().unwrap(),
             cluster,
             version: 0,
-            kubernetes: Kubernetes { setup, claim_size: SIZE, ..Kubernetes::default() },
+            kubernetes: Kubernetes { setup, ..Kubernetes::default() },
             brokers: Brokers::default(),
             lease: Lease::Free,
             operator: Operator::default(),
@@ -98,6 +153,8 @@ impl World {
             restarting: BTreeSet::new(),
             condemned: BTreeSet::new(),
             has_left_rack: false,
+            has_forgotten_cluster: false,
+            harm: None,
         };
         (0..setup.replicas).for_each(|node| world.kubernetes.add_node(node % ZONES));
         world.run_until_still().unwrap();
@@ -116,101 +173,39 @@ impl World {
         self.cluster.spec.pools[0].replicas as usize
     }
 
-    pub fn select_label(&mut self, selects: bool) {
-        self.pool().node_selector =
-            selects.then(|| (LABEL.to_string(), "true".to_string())).into_iter().collect();
+    fn distort(&self, answer: &mut dyn Any) {
+        if let Some(bug) = self.operator.bug {
+            bug(self, answer);
+        }
     }
 
-    /// As a multiple of the first size.
-    pub fn set_size(&mut self, factor: u32) {
-        let storage = &mut self.pool().storage;
-        storage.volume.size = gibibytes(factor * SIZE);
-        storage.wal_volume.iter_mut().for_each(|wal| wal.size = gibibytes(factor * SIZE));
+    /// Fails with the first rule that has been broken so far.
+    pub fn verdict(&self) -> Result<(), Harm> {
+        self.harm.clone().map_or(Ok(()), Err)
     }
 
-    pub fn request_restart(&mut self, id: usize, force: bool) {
+    /// Runs the operator's reconciler once, unless it is killed.
+    pub fn reconcile(&mut self) -> Result<(), Harm> {
+        static METRICS: LazyLock<Metrics> = LazyLock::new(Metrics::default);
         self.now += SignedDuration::from_secs(1);
-        let requested_at = k8s_openapi::apimachinery::pkg::apis::meta::v1::Time(self.now);
-        self.cluster.spec.restart = Some(Restart { requested_at, broker_ids: vec![id as i32], force });
-    }
-
-    /// Adds nodes that take no broker, with volumes that are in use.
-    pub fn add_nodes_of_others(&mut self, count: usize, volumes_each: usize) {
-        let kubernetes = &mut self.kubernetes;
-        for node in (kubernetes.nodes.len() + kubernetes.gone.len()..).take(count) {
-            kubernetes.nodes.insert(node, Node { is_cordoned: true, ..Node::default() });
-            kubernetes.volumes.extend(vec![Volume { node, claim: Some(0), disk: None }; volumes_each]);
+        let mut searches = std::mem::take(&mut self.operator.searches);
+        if self.operator.writes_left == Some(0) {
+            return self.verdict();
         }
-    }
 
-    /// The node of a broker's pod, or else of its claims.
-    pub fn node_of(&self, id: usize) -> Option<usize> {
-        let Kubernetes { pods, claims, .. } = &self.kubernetes;
-        let of_volume = || Some(self.kubernetes.volume(id, Kind::Data)?.node);
-        pods.get(&id)
-            .and_then(|pod| pod.node)
-            .or_else(of_volume)
-            .or_else(|| claims.get(&(id, Kind::Data))?.selected_node)
-    }
-
-    pub fn set_cordoned(&mut self, id: usize, is_cordoned: bool) {
-        if let Some(node) = self.node_of(id).and_then(|node| self.kubernetes.nodes.get_mut(&node)) {
-            node.is_cordoned = is_cordoned;
+        self.operator.reads = (0, 0);
+        let model = Model(RefCell::new(self));
+        let reconciler =
+            Reconciler { kubernetes: &model, brokers: &model, options: &options(), metrics: &METRICS };
+        let result = reconciler.reconcile("demo", &mut searches).now_or_never().unwrap();
+        if self.operator.writes_left != Some(0) {
+            self.operator.searches = searches;
+            self.check(|_| result.map(drop).map_err(|e| format!("the reconciliation fails: {e}")));
         }
+        self.verdict()
     }
 
-    pub fn delete_pod(&mut self, id: usize) {
-        self.brokers.stop(id);
-        self.kubernetes.delete_pod(id);
-    }
-
-    pub fn crash(&mut self, id: usize) {
-        if self.is_ready(id) {
-            self.brokers.stop(id);
-            self.kubernetes.set_phase(id, Phase::Starting);
-        }
-    }
-
-    pub fn delete_node(&mut self, id: usize) {
-        let Some((index, node)) = self.node_of(id).and_then(|node| self.kubernetes.nodes.remove_entry(&node))
-        else {
-            return;
-        };
-        self.kubernetes.gone.insert(index, node);
-        let there: Vec<usize> = self
-            .kubernetes
-            .pods
-            .iter()
-            .filter(|(_, pod)| pod.node == Some(index))
-            .map(|(id, _)| *id)
-            .collect();
-        there.into_iter().for_each(|id| self.crash(id));
-    }
-
-    /// Returns whether any was gone.
-    pub fn return_nodes(&mut self) -> bool {
-        let gone = std::mem::take(&mut self.kubernetes.gone);
-        let any = !gone.is_empty();
-        self.kubernetes.nodes.extend(gone);
-        any
-    }
-
-    /// The node of a broker starts again with empty disks.
-    pub fn empty_disk(&mut self, id: usize) {
-        let Some(node) = self.node_of(id) else { return };
-        for other in (0..BROKERS_MAX).filter(|other| self.node_of(*other) == Some(node)).collect::<Vec<_>>() {
-            self.crash(other);
-            self.brokers.stop(other);
-            self.brokers.forget_records(other);
-        }
-        self.kubernetes
-            .volumes
-            .iter_mut()
-            .filter(|volume| volume.node == node)
-            .for_each(|volume| volume.disk = None);
-    }
-
-    fn is_ready(&self, id: usize) -> bool {
+    pub fn is_ready(&self, id: usize) -> bool {
         self.kubernetes.pods.get(&id).is_some_and(|pod| pod.phase == Phase::Ready && !pod.is_terminating)
     }
 
@@ -242,6 +237,12 @@ impl World {
     }
 
     fn start_broker(&mut self, id: usize) -> Phase {
+        let config = &self.kubernetes.config;
+        if config.is_broken && !self.brokers.running.contains(&id) {
+            return Phase::Failing(format!("unknown setting {BROKEN}"));
+        }
+        self.kubernetes.pods.get_mut(&id).unwrap().version = config.version;
+
         let disks: BTreeSet<Option<u32>> = self
             .kubernetes
             .kinds()
@@ -275,7 +276,12 @@ impl World {
             Some("forbidden") => {
                 return Err(Phase::Failing(format!("{}it has had a disk", empty_volumes::report(MOUNTS))));
             }
-            Some("allowed") if self.brokers.members.is_empty() => (),
+            Some("allowed") => {
+                self.check(World::check_founding);
+                self.brokers =
+                    Brokers { cluster_id: self.kubernetes.config.cluster_id.clone(), ..Brokers::default() };
+                self.lease = Lease::Free;
+            }
             Some(seeds) if seeds.starts_with("join") && self.brokers.has_quorum() => (),
             _ => return Err(Phase::Starting),
         }
@@ -303,7 +309,8 @@ impl World {
             self.advance_pod(id);
             self.brokers.advance(id);
         }
-        self.check_racks()
+        self.check(World::check_racks);
+        self.verdict()
     }
 
     /// Whether the spec has fewer brokers than the StatefulSet.
@@ -311,18 +318,40 @@ impl World {
         self.kubernetes.replicas > self.wanted()
     }
 
+    /// Like [`World::run_round`]. Returns whether anything has changed, apart from the time and the conditions.
+    fn run_and_compare(&mut self) -> Result<bool, Harm> {
+        let state = |world: &World| {
+            let id = world.cluster.status.as_ref().and_then(|status| status.cluster_id.clone());
+            (world.kubernetes.clone(), world.brokers.clone(), world.lease.clone(), id)
+        };
+        let before = state(self);
+        self.run_round()?;
+        Ok(state(self) != before)
+    }
+
+    /// Runs so many rounds of one second. Once nothing happens any more, only the time passes, which is much quicker.
+    pub fn run(&mut self, rounds: usize) -> Result<(), Harm> {
+        for done in 1..=rounds {
+            let status = self.cluster.status.clone();
+            if !self.run_and_compare()? && self.cluster.status == status && self.operator.searches.is_empty()
+            {
+                self.now += SignedDuration::from_secs((rounds - done) as i64);
+                break;
+            }
+        }
+        Ok(())
+    }
+
     /// Runs until a round changes nothing. Returns the reasons for which the cluster was `Degraded` while it took records.
     pub fn run_until_still(&mut self) -> Result<BTreeSet<String>, Harm> {
         let mut reasons = BTreeSet::new();
         for _ in 0..200 {
-            let state =
-                |world: &World| (world.kubernetes.clone(), world.brokers.clone(), world.lease.clone());
-            let (before, was_serving) = (state(self), self.brokers.under_min_isr() == 0);
-            self.run_round()?;
+            let was_serving = self.brokers.under_min_isr() == 0;
+            let has_changed = self.run_and_compare()?;
             if was_serving && self.brokers.under_min_isr() == 0 {
                 reasons.extend(self.condition("Degraded").map(|degraded| degraded.reason.clone()));
             }
-            if state(self) == before {
+            if !has_changed {
                 return Ok(reasons);
             }
         }
@@ -341,26 +370,27 @@ impl World {
         let is_in_service = |id: usize| {
             let member = self.brokers.members.get(&id);
             self.is_ready(id)
-                && pods[&id].template.version == self.version
+                && pods[&id].version == self.version
                 && member.is_some_and(|m| !m.draining && !m.decommissioning)
         };
-        let is_unmarked = |name: &String| name.ends_with("disk-uuid") || name.ends_with("mounts");
+        let marks =
+            [names::NEEDS_SHARE, names::RETIRED, names::REPLACED_WITH, names::STOPPED_POD, names::COPYING];
 
         self.condition("Ready").is_some()
             && (0..self.wanted()).all(is_in_service)
             && self.brokers.members.len() == self.wanted()
             && claims.iter().all(|((id, _), claim)| {
                 (*id < self.wanted() || self.kubernetes.denied.is_some())
-                    && claim.annotations.keys().all(is_unmarked)
+                    && marks.iter().all(|mark| !claim.annotations.contains_key(*mark))
             })
             && self.brokers.partitions.iter().all(|p| p.in_sync == p.replicas)
             && self.lease == Lease::Free
     }
 
-    pub fn snapshot(&self) -> Snapshot {
+    pub fn client_view(&self) -> ClientView {
         let ids = || 0..self.kubernetes.replicas;
         let ready: BTreeSet<usize> = ids().filter(|id| self.is_ready(*id)).collect();
-        Snapshot {
+        ClientView {
             running: ids().map(|id| ready.contains(&id)).collect(),
             registered: self.brokers.members.keys().copied().collect(),
             voters: self.brokers.voters(),

@@ -5,11 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use chronik_client::Move;
 use chronik_logic_data::feature_level::FEATURE_LEVEL;
 
-use crate::broker::admin::{
-    Cluster, ClusterBroker, Identity, PartitionCounts, PartitionReason, PostRestart, Progress, SafetyCheck,
-};
-use crate::cluster::observed::facts::Answers;
-use crate::cluster::plan::Spread;
+use crate::broker::admin::{Cluster, ClusterBroker, PartitionCounts, PartitionReason, Progress, SafetyCheck};
 
 /// The partitions with three replicas. They come first.
 const PARTITIONS: usize = 4;
@@ -37,6 +33,9 @@ impl Partition {
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Brokers {
+    pub cluster_id: String,
+    /// The cluster-wide defaults of settings.
+    pub defaults: BTreeMap<String, String>,
     pub members: BTreeMap<usize, ClusterBroker>,
     /// The disks with which they are registered.
     pub disks: BTreeMap<usize, u32>,
@@ -55,14 +54,18 @@ impl Brokers {
     }
 
     pub fn create_unreplicated_topic(&mut self, id: usize) {
-        if self.has_quorum() && self.running.contains(&id) && !self.members[&id].decommissioning {
+        if !self.partitions.is_empty()
+            && self.has_quorum()
+            && self.running.contains(&id)
+            && !self.members[&id].decommissioning
+        {
             self.partitions.push(Partition::on([id].into()));
         }
     }
 
     /// Returns whether there were any.
     pub fn delete_unreplicated_topics(&mut self) -> bool {
-        !self.partitions.split_off(PARTITIONS).is_empty()
+        !self.partitions.split_off(PARTITIONS.min(self.partitions.len())).is_empty()
     }
 
     pub fn voters(&self) -> BTreeSet<usize> {
@@ -192,20 +195,7 @@ impl Brokers {
         self.partitions.iter().filter(|p| p.in_sync.len() < p.min_in_sync()).count()
     }
 
-    /// What a broker that has started answers.
-    pub fn answers(&self, id: usize) -> Answers {
-        let caught_up = self.held_by(id).all(|p| p.in_sync.contains(&id));
-        let disk_uuid = self.disks[&id].to_string();
-        Answers {
-            readiness: None,
-            identity: Some(Identity { disk_uuid, mounts: MOUNTS.to_string(), ..Identity::default() }),
-            cluster: Some(self.view()),
-            pre_restart: Some(Ok(self.pre_restart(id))),
-            post_restart: Some(Ok(PostRestart { caught_up, ..PostRestart::default() })),
-        }
-    }
-
-    fn view(&self) -> Cluster {
+    pub fn view(&self) -> Cluster {
         let member = |(id, member): (&usize, &ClusterBroker)| ClusterBroker {
             replicas: Some(self.held_by(*id).count() as i64),
             ..member.clone()
@@ -221,11 +211,14 @@ impl Brokers {
         }
     }
 
-    pub fn pre_restart(&self, id: usize) -> SafetyCheck {
+    /// Whether a broker can stop, together with the brokers `with`.
+    pub fn pre_restart(&self, id: usize, with: &[i32]) -> SafetyCheck {
         let is_unreplicated = |p: &Partition| p.target.len() == 1 && p.in_sync.contains(&id);
         let unavoidable =
             self.held_by(id).filter(|p| is_unreplicated(p)).map(|_| PartitionReason::default()).collect();
-        SafetyCheck { unavoidable, ..self.safety(id, !self.is_needed(id)) }
+        // Any two brokers have a partition in common.
+        let is_safe = !self.is_needed(id) && with.is_empty();
+        SafetyCheck { unavoidable, with: with.to_vec(), ..self.safety(id, is_safe) }
     }
 
     pub fn disk_loss(&self, id: usize) -> SafetyCheck {
@@ -254,13 +247,14 @@ impl Brokers {
         Progress { done, ..Progress::default() }
     }
 
-    pub fn spread(&self, brokers: usize) -> Spread {
+    /// The moves that would spread the partitions over so many brokers.
+    pub fn uneven(&self, brokers: usize) -> Vec<Move> {
         let uneven = (0..PARTITIONS.min(self.partitions.len()))
             .filter(|n| self.partitions[*n].target != even(*n, brokers));
-        Spread {
-            moves: uneven.map(|n| Move { topic: "t".into(), partition: n as i32, replicas: None }).collect(),
-            moving: self.partitions.iter().filter(|p| p.replicas != p.target).count() as u64,
-            ..Spread::default()
-        }
+        uneven.map(|n| Move { topic: "t".into(), partition: n as i32, replicas: None }).collect()
+    }
+
+    pub fn moving(&self) -> usize {
+        self.partitions.iter().filter(|p| p.replicas != p.target).count()
     }
 }

@@ -2,8 +2,23 @@
 //! known by their broker's id. Each node takes one broker.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
+use k8s_openapi::api::apps::v1::StatefulSet;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use k8s_openapi::jiff::Timestamp;
+use kube::{Resource, ResourceExt};
+use serde_json::{Value, json};
+
+use super::objects::size_of;
+use super::stored::Stored;
+use crate::cluster::desired::storage::deletes_claims;
+use crate::cluster::names::MIN_DOMAINS;
+use crate::context::fnv;
+
+/// A setting with which no broker starts, and one whose value counts the changes of the spec.
+pub const BROKEN: &str = "broken.setting";
+pub const VERSION: &str = "num.io.threads";
 
 /// The size of static volumes, and of claims at first, in GiB.
 pub const SIZE: u32 = 10;
@@ -23,6 +38,8 @@ pub struct Volume {
     pub claim: Option<u32>,
     /// The id that a broker has written to it.
     pub disk: Option<u32>,
+    /// Whether its broker has set records aside on it.
+    pub has_set_aside: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -39,14 +56,34 @@ pub struct Claim {
     pub volume: Option<usize>,
     pub selected_node: Option<usize>,
     pub annotations: BTreeMap<String, String>,
+    pub owners: Vec<OwnerReference>,
     pub is_deleting: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Template {
-    pub version: u32,
+    pub revision: u64,
     pub selects_label: bool,
     pub min_domains: Option<i32>,
+}
+
+/// What a broker reads from the ConfigMap when it starts.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Config {
+    pub cluster_id: String,
+    pub version: u32,
+    pub is_broken: bool,
+}
+
+impl Config {
+    pub fn parse(text: &str) -> Config {
+        let mut settings: BTreeMap<String, String> = serde_yaml::from_str(text).unwrap();
+        Config {
+            cluster_id: settings.remove("chronik.cluster.id").unwrap(),
+            version: settings.get(VERSION).map_or(0, |version| version.parse().unwrap()),
+            is_broken: settings.contains_key(BROKEN),
+        }
+    }
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -66,6 +103,10 @@ pub struct Pod {
     pub uid: u32,
     pub created: Timestamp,
     pub template: Template,
+    /// Its StatefulSet, unless it is an orphan.
+    pub owner: Option<OwnerReference>,
+    /// The version of the settings with which its broker has started.
+    pub version: u32,
     pub node: Option<usize>,
     /// The node on which the scheduler keeps room for it, already while its volumes are created.
     pub assumed: Option<usize>,
@@ -84,7 +125,7 @@ pub enum Denied {
 }
 
 /// What does not change in a history.
-#[derive(Clone, Copy, Debug, Default, PartialEq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Setup {
     pub replicas: usize,
     pub is_disposable: bool,
@@ -104,7 +145,12 @@ pub struct Kubernetes {
     pub volumes: Vec<Volume>,
     pub claims: BTreeMap<(usize, Kind), Claim>,
     pub pods: BTreeMap<usize, Pod>,
-    /// The StatefulSet.
+    /// All other objects, by kind and name.
+    pub objects: BTreeMap<(String, String), Arc<Stored>>,
+    /// The StatefulSet as it was for each revision of its pod template.
+    pub revisions: BTreeMap<u64, Arc<Stored>>,
+    pub config: Config,
+    /// These three are from the StatefulSet, and stay when it is deleted.
     pub replicas: usize,
     pub template: Template,
     pub claim_size: u32,
@@ -114,7 +160,54 @@ pub struct Kubernetes {
     pub had_two_absent: bool,
 }
 
+pub fn set_key() -> (String, String) {
+    ("StatefulSet".to_string(), "demo-main".to_string())
+}
+
 impl Kubernetes {
+    pub fn set(&self) -> Option<&StatefulSet> {
+        Some(self.objects.get(&set_key())?.typed())
+    }
+
+    /// Its controller processes a changed StatefulSet at once, and adopts the pods of an earlier one.
+    pub fn store_set(&mut self, mut object: Value) {
+        let revision = fnv(object["spec"]["template"].to_string().as_bytes());
+        object["status"] = json!({"replicas": 0, "updateRevision": revision.to_string()});
+        let stored = Stored::new(object);
+        let set: &StatefulSet = stored.typed();
+        let spec = set.spec.as_ref().unwrap();
+
+        let annotations = spec.template.metadata.as_ref().unwrap().annotations.as_ref().unwrap();
+        let min_domains = annotations.get(MIN_DOMAINS).map(|count| count.parse().unwrap());
+        let selects_label = spec.template.spec.as_ref().unwrap().node_selector.is_some();
+        self.template = Template { revision, selects_label, min_domains };
+        self.replicas = spec.replicas.unwrap() as usize;
+        let claim = spec.volume_claim_templates.as_ref().unwrap()[0].spec.as_ref().unwrap();
+        self.claim_size = size_of(&claim.resources.as_ref().unwrap().requests.as_ref().unwrap()["storage"]);
+
+        for pod in self.pods.values_mut().filter(|pod| pod.owner.is_none()) {
+            pod.owner = set.controller_owner_ref(&());
+        }
+        self.revisions.insert(revision, stored.clone());
+        self.objects.insert(set_key(), stored);
+    }
+
+    /// The controller makes the StatefulSet the owner of a pod's claims if its retention policy says so.
+    fn own_claims(&mut self, id: usize) {
+        let Some(set) = self.set() else { return };
+        let (reference, deletes) = (set.controller_owner_ref(&()).unwrap(), deletes_claims(set));
+        for (_, claim) in self.claims.iter_mut().filter(|((owner, _), _)| *owner == id) {
+            claim.owners.retain(|owner| *owner != reference);
+            claim.owners.extend(deletes.then(|| reference.clone()));
+        }
+    }
+
+    /// The claims that the garbage collector deletes with the object that has this UID.
+    pub fn claims_owned_by(&self, uid: &str) -> Vec<(usize, Kind)> {
+        let owned = self.claims.iter().filter(|(_, claim)| claim.owners.iter().any(|owner| owner.uid == uid));
+        owned.map(|(key, _)| *key).collect()
+    }
+
     pub fn kinds(&self) -> &'static [Kind] {
         if self.setup.has_wal { &[Kind::Data, Kind::Wal] } else { &[Kind::Data] }
     }
@@ -165,11 +258,15 @@ impl Kubernetes {
             self.pods.remove(&id);
             return self.release_claims(id);
         }
-        if id >= self.replicas {
+        if self.set().is_some() && id >= self.replicas {
             return self.delete_pod(id);
         }
 
         self.create_claims(id, now);
+        self.own_claims(id);
+        if self.kinds().iter().any(|kind| !self.claims.contains_key(&(id, *kind))) {
+            return;
+        }
         let is_usable =
             |kind: &Kind| self.volume(id, *kind).is_some() && !self.claims[&(id, *kind)].is_deleting;
         match pod.phase {
@@ -184,19 +281,24 @@ impl Kubernetes {
     }
 
     fn create_pod(&mut self, id: usize, created: Timestamp) {
-        if id < self.replicas && self.denied != Some(Denied::PodCreations) {
+        let owner = self.set().and_then(|set| set.controller_owner_ref(&()));
+        if owner.is_some() && id < self.replicas && self.denied != Some(Denied::PodCreations) {
             self.create_claims(id, created);
             let uid = self.new_uid();
-            self.pods.insert(id, Pod { uid, created, template: self.template, ..Pod::default() });
+            self.pods.insert(id, Pod { uid, created, template: self.template, owner, ..Pod::default() });
         }
     }
 
     fn create_claims(&mut self, id: usize, created: Timestamp) {
         for kind in self.kinds() {
-            if !self.claims.contains_key(&(id, *kind)) {
-                let uid = self.new_uid();
+            if !self.claims.contains_key(&(id, *kind))
+                && let Some(set) = self.set()
+            {
+                let template = &set.spec.as_ref().unwrap().volume_claim_templates.as_ref().unwrap()[0];
+                let (annotations, uid, size) =
+                    (template.annotations().clone(), self.new_uid(), self.claim_size);
                 self.claims
-                    .insert((id, *kind), Claim { uid, created, size: self.claim_size, ..Claim::default() });
+                    .insert((id, *kind), Claim { uid, created, size, annotations, ..Claim::default() });
             }
         }
     }
@@ -208,7 +310,7 @@ impl Kubernetes {
         {
             if let Some(node) = claim.selected_node.filter(|node| self.nodes.contains_key(node)) {
                 claim.volume = Some(self.volumes.len());
-                self.volumes.push(Volume { node, claim: Some(claim.uid), disk: None });
+                self.volumes.push(Volume { node, claim: Some(claim.uid), ..Volume::default() });
             }
         }
     }

@@ -4,11 +4,16 @@
 
 use std::collections::BTreeSet;
 
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use k8s_openapi::api::core::v1::ResourceRequirements;
 use kube::ResourceExt;
+use serde_json::json;
 
 use crate::cluster::names;
-use crate::cluster::names::{CLUSTER_ID, Names};
+use crate::cluster::names::{CLUSTER_ID, DEFAULT_RESOURCES, Names};
 use crate::cluster::observed::facts::Facts;
+use crate::cluster::write::Write;
 use crate::crd::ChronikCluster;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -64,38 +69,53 @@ pub fn cluster_id(cluster: &ChronikCluster, names: &Names, facts: &Facts) -> Clu
     }
 }
 
+/// The default resources that an earlier cluster with the same name has recorded on its claims.
+pub fn recorded_resources(
+    cluster: &ChronikCluster,
+    names: &Names,
+    facts: &Facts,
+) -> Option<ResourceRequirements> {
+    let claims = names::brokers(cluster).into_iter().flat_map(|(broker, pool)| names.claims(pool, broker));
+    let mut recorded =
+        claims.filter_map(|name| facts.claims.get(&name)?.annotations().get(DEFAULT_RESOURCES));
+    recorded.find_map(|text| serde_json::from_str(text).ok())
+}
+
+/// Records an id in the status, and forgets the brokers of an earlier one. The resourceVersion prevents a second id from being
+/// recorded concurrently. `resources` are those of the brokers in pools that set none.
+pub fn record(
+    cluster: &ChronikCluster,
+    id: &str,
+    is_founded: bool,
+    resources: Option<ResourceRequirements>,
+) -> Write {
+    let fields = json!({
+        "clusterId": id,
+        "founded": is_founded.then_some(true),
+        "firstBrokerId": names::first_broker(cluster),
+        "defaultResources": resources,
+        "brokers": null,
+        "operation": null,
+        "diskCopy": null,
+    });
+    Write::MergeStatus { fields, resource_version: cluster.resource_version() }
+}
+
 /// Generates a cluster id in Kafka's format: 16 bytes as 22 characters of URL-safe base64. Ids that begin with `-` are
 /// avoided, because command lines would parse them as options.
-pub fn new_id(
-    mut random: impl FnMut() -> Result<[u8; 16], getrandom::Error>,
-) -> Result<String, getrandom::Error> {
+pub fn new_id() -> Result<String, getrandom::Error> {
     loop {
-        let id = base64_url(&random()?);
+        let mut bytes = [0; 16];
+        getrandom::fill(&mut bytes)?;
+        let id = URL_SAFE_NO_PAD.encode(bytes);
         if !id.starts_with('-') {
             return Ok(id);
         }
     }
 }
 
-fn base64_url(bytes: &[u8]) -> String {
-    const DIGITS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
-    let mut text = String::new();
-    for chunk in bytes.chunks(3) {
-        let padded = (0..3).fold(0u32, |n, i| n << 8 | u32::from(chunk.get(i).copied().unwrap_or(0)));
-        for digit in 0..=chunk.len() {
-            let index = padded >> (18 - 6 * digit) & 63;
-            text.push(char::from(DIGITS.get(index as usize).copied().unwrap_or(b'A')));
-        }
-    }
-    text
-}
-
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
-
-    use serde_json::json;
-
     use super::*;
     use crate::cluster::build::tests::small;
     use crate::crd::ChronikClusterStatus;
@@ -138,30 +158,20 @@ mod tests {
         assert!(matches!(id_from(&bare), ClusterId::Unknown(why) if why.contains("data-demo-main-0")));
         let two = facts_with(&[("data-demo-main-0", of("a")), ("wal-demo-main-0", of("b"))]);
         assert!(matches!(id_from(&two), ClusterId::Unknown(why) if why.contains("a and b")));
-        let owner = json!({"apiVersion": "apps/v1", "kind": "StatefulSet", "name": "demo-main", "uid": "s0"});
-        let left = json!({"annotations": {"chronik.io/cluster-id": "a"}, "ownerReferences": [owner]});
-        assert!(matches!(id_from(&facts_with(&[("data-demo-main-0", left)])), ClusterId::Wait(_)));
+        for kind in ["StatefulSet", "ChronikCluster"] {
+            let owner = json!({"apiVersion": "v1", "kind": kind, "name": "demo", "uid": "earlier"});
+            let left = json!({"annotations": {"chronik.io/cluster-id": "a"}, "ownerReferences": [owner]});
+            assert!(matches!(id_from(&facts_with(&[("data-demo-main-0", left)])), ClusterId::Wait(_)));
+        }
         let ending = json!({"deletionTimestamp": "2026-01-01T00:00:00Z"});
         assert!(matches!(id_from(&facts_with(&[("data-demo-main-0", ending)])), ClusterId::Wait(_)));
     }
 
     #[test]
     fn ids_have_kafkas_format() {
-        assert_eq!(base64_url(b"any carnal pleas"), "YW55IGNhcm5hbCBwbGVhcw");
-        assert_eq!(base64_url(&[0xff; 16]), "_____________________w");
-        // 0xf8 begins with `-`.
-        let mut next = [[0xf8; 16], [0; 16]].into_iter();
-        assert_eq!(new_id(|| Ok(next.next().unwrap())).unwrap(), "A".repeat(22));
-        let ids: BTreeMap<String, ()> = (0..50)
-            .map(|_| {
-                let random = || {
-                    let mut bytes = [0; 16];
-                    getrandom::fill(&mut bytes).map(|()| bytes)
-                };
-                (new_id(random).unwrap(), ())
-            })
-            .collect();
-        assert_eq!(ids.len(), 50);
-        assert!(ids.keys().all(|id| id.len() == 22));
+        // One in 64 random ids would begin with `-`.
+        let ids: BTreeSet<String> = (0..2000).map(|_| new_id().unwrap()).collect();
+        assert_eq!(ids.len(), 2000);
+        assert!(ids.iter().all(|id| id.len() == 22 && !id.starts_with('-') && !id.contains(['+', '/'])));
     }
 }

@@ -2,24 +2,18 @@
 //! then has one number again, and the next `kubectl apply` or `helm upgrade` works as it does for a Deployment.
 
 use kube::ResourceExt;
-use kube::api::{Api, Patch};
-use serde_json::{Value, json};
+use serde_json::json;
 
-use crate::context::merge_params;
+use crate::cluster::write::Write;
 use crate::crd::ChronikCluster;
 
-/// The JSON patch that moves `spec.replicas` into the pool. `None` if it is not set.
-pub fn patch(cluster: &ChronikCluster) -> Option<Value> {
+/// Moves `spec.replicas` into the pool. `None` if it is not set.
+pub fn write(cluster: &ChronikCluster) -> Option<Write> {
     let replicas = cluster.spec.replicas?;
-    Some(json!([
+    Some(Write::PatchCluster(json!([
         // A newer request must not be removed.
         {"op": "replace", "path": "/metadata/resourceVersion", "value": cluster.resource_version()},
         {"op": "add", "path": "/spec/pools/0/replicas", "value": replicas},
         {"op": "remove", "path": "/spec/replicas"},
-    ]))
-}
-
-pub async fn carry_out(clusters: &Api<ChronikCluster>, name: &str, patch: &Value) -> Result<(), kube::Error> {
-    let patch = Patch::<()>::Json(serde_json::from_value(patch.clone()).map_err(kube::Error::SerdeError)?);
-    clusters.patch(name, &merge_params(), &patch).await.map(drop)
+    ])))
 }

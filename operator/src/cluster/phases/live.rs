@@ -1,23 +1,23 @@
 //! Applies live settings and WAL profiles to the running brokers, as Kafka's cluster-wide broker defaults. The spec
-//! owns all of these defaults: what it does not name is removed, except for the retention of a restored cluster.
+//! owns all of these defaults: what it does not name is removed, except for the settings that decide retention. Without such a
+//! setting, the brokers might delete records at once.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
-use chronik_client::{ConfigEntry, ConfigSource, Resource};
+use chronik_client::{ConfigEntry, ConfigSource};
 use chronik_logic_data::metadata::config::MIN_IN_SYNC;
+use chronik_logic_data::metadata::config::tier::decides_retention;
 
-use crate::broker::kafka::{Kafka, KafkaError, OPERATOR_PORT};
+use crate::broker::kafka::KafkaError;
 use crate::broker::settings::same_value;
-use crate::broker::tls::OperatorTls;
-use crate::cluster::desired::address::host_port;
-use crate::cluster::desired::settings::{Live, PROFILE_SETTING, built_in, profile_field};
-use crate::cluster::names::Names;
-use crate::cluster::observed::facts::{Facts, PodFacts};
-use crate::cluster::observed::peer_tls::uses_operator_listener;
-use crate::context::Context;
-use crate::crd::ChronikCluster;
-use crate::crd::cluster::ListenerType;
+use crate::cluster::desired::settings::{self, Live, PROFILE_SETTING, built_in, profile_field};
+use crate::cluster::execute::{Executor, WriteError};
+use crate::cluster::interface::{Brokers, Change, Kubernetes};
+use crate::cluster::snapshot::Snapshot;
+use crate::cluster::write::Write;
+
+/// The reason of the condition ConfigApplied while the brokers have retention settings that the spec lacks.
+pub const RETENTION_KEPT: &str = "RetentionKept";
 
 /// The changes of one request to the brokers, which applies all of them or none.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -36,6 +36,8 @@ pub enum Outcome {
     Applied {
         /// The settings that have just been changed.
         altered: Vec<String>,
+        /// The retention settings that stay although the spec lacks them.
+        kept: Vec<String>,
     },
     /// The errors for what the brokers rejected; the rest is applied.
     Refused {
@@ -47,9 +49,9 @@ pub enum Outcome {
 }
 
 impl Outcome {
-    pub fn altered(&self) -> &[String] {
+    fn altered(&self) -> &[String] {
         match self {
-            Outcome::Applied { altered } | Outcome::Refused { altered, .. } => altered,
+            Outcome::Applied { altered, .. } | Outcome::Refused { altered, .. } => altered,
             Outcome::NotAttempted | Outcome::Unreachable(_) => &[],
         }
     }
@@ -71,18 +73,36 @@ impl Step {
 /// The steps from the current to the wanted settings. Profiles are created before a setting refers to them, and removed
 /// only after nothing refers to them.
 pub fn steps(wanted: &Live, found: &[ConfigEntry], has_safe_defaults: bool) -> Vec<Step> {
-    let current: Current<'_> = found
-        .iter()
-        .filter(|entry| entry.source == ConfigSource::ClusterDefault)
-        .map(|entry| (entry.name.as_str(), entry.value.as_deref().unwrap_or_default()))
-        .collect();
-
+    let current = current(found);
     let mut steps = profile_changes(wanted, &current);
     steps.extend(setting_changes(wanted, &current));
     steps.extend(setting_removals(wanted, &current, has_safe_defaults));
     steps.extend(profile_removals(wanted, &current));
     steps.retain(|step| !step.changes.is_empty());
     steps
+}
+
+fn current(found: &[ConfigEntry]) -> Current<'_> {
+    let defaults = found.iter().filter(|entry| entry.source == ConfigSource::ClusterDefault);
+    defaults.map(|entry| (entry.name.as_str(), entry.value.as_deref().unwrap_or_default())).collect()
+}
+
+/// The retention settings that the brokers have and the spec lacks, as `NAME=VALUE`.
+fn kept_retention(wanted: &Live, found: &[ConfigEntry]) -> Vec<String> {
+    let is_kept = |name: &str| {
+        decides_retention(name) && profile_field(name).is_none() && !wanted.settings.contains_key(name)
+    };
+    let kept = current(found).into_iter().filter(|(name, _)| is_kept(name));
+    kept.map(|(name, value)| format!("{name}={value}")).collect()
+}
+
+/// Says which retention settings were kept, and how to change them.
+pub fn describe_kept(kept: &[String]) -> String {
+    format!(
+        "the brokers keep {}, which spec.config lacks, because removing a retention setting could delete records. To change \
+         one, give it a value in spec.config",
+        kept.join(", ")
+    )
 }
 
 fn differs(current: &Current<'_>, name: &str, value: &str) -> bool {
@@ -153,38 +173,59 @@ fn profile_removals(wanted: &Live, current: &Current<'_>) -> Vec<Step> {
 }
 
 /// Applies the wanted settings. If the brokers reject some of them, the others are still applied.
-pub async fn apply(
-    ctx: &Context,
-    cluster: &ChronikCluster,
-    names: &Names,
-    facts: &Facts,
-    cluster_id: &str,
-    wanted: &Live,
+pub async fn apply<K: Kubernetes, B: Brokers>(
+    brokers: &B,
+    executor: &Executor<'_, K, B>,
+    snapshot: &Snapshot,
 ) -> Outcome {
-    let Some((address, tls)) = bootstrap_servers(cluster, names, facts) else { return Outcome::NotAttempted };
-    let result = async {
-        let mut kafka = Kafka::connect(&ctx.metrics, &address, Some(cluster_id), tls).await?;
-        let found = kafka.settings(&Resource::ClusterDefault).await?;
-
-        let mut settings = Vec::new();
-        let mut removals = Vec::new();
-        let mut altered = Vec::new();
-        for step in steps(wanted, &found, facts.view().is_some_and(|view| view.safe_defaults)) {
-            match kafka.alter(&Resource::ClusterDefault, &step.changes).await {
-                Ok(()) => altered.extend(step.changes.iter().map(describe)),
-                Err(KafkaError::Refused(refusal)) if step.removes => removals.push(refusal.to_string()),
-                Err(KafkaError::Refused(refusal)) => settings.push(refusal.to_string()),
-                Err(e) => return Err(e),
-            }
-        }
-
-        Ok(if settings.is_empty() && removals.is_empty() {
-            Outcome::Applied { altered }
-        } else {
-            Outcome::Refused { settings, removals, altered }
-        })
+    let Some(servers) = snapshot.servers() else { return Outcome::NotAttempted };
+    let found = match brokers.defaults(&servers).await {
+        Ok(found) => found,
+        Err(e) => return Outcome::Unreachable(e.to_string()),
     };
-    result.await.unwrap_or_else(|e: KafkaError| Outcome::Unreachable(e.to_string()))
+    let wanted = settings::live(&snapshot.cluster.spec, &snapshot.facts);
+
+    let (mut settings, mut removals, mut altered) = (Vec::new(), Vec::new(), Vec::new());
+    for step in steps(&wanted, &found, snapshot.facts.view().is_some_and(|view| view.safe_defaults)) {
+        match executor
+            .perform(&Write::Change(servers.clone(), Change::AlterDefaults(step.changes.clone())))
+            .await
+        {
+            Ok(_) => altered.extend(step.changes.iter().map(describe)),
+            Err(WriteError::Kafka(KafkaError::Refused(why))) if step.removes => {
+                removals.push(why.to_string())
+            }
+            Err(WriteError::Kafka(KafkaError::Refused(why))) => settings.push(why.to_string()),
+            Err(e) => return Outcome::Unreachable(e.to_string()),
+        }
+    }
+
+    if settings.is_empty() && removals.is_empty() {
+        Outcome::Applied { altered, kept: kept_retention(&wanted, &found) }
+    } else {
+        Outcome::Refused { settings, removals, altered }
+    }
+}
+
+/// Reports which settings were changed, and which were kept unless the status already says so.
+pub fn events(snapshot: &Snapshot, outcome: &Outcome) -> Vec<Write> {
+    let mut events = Vec::new();
+    if !outcome.altered().is_empty() {
+        events.push(Write::event(
+            "ConfigAltered",
+            format!("changed without a restart: {}", outcome.altered().join(", ")),
+        ));
+    }
+    if let Outcome::Applied { kept, .. } = outcome
+        && !kept.is_empty()
+    {
+        let note = describe_kept(kept);
+        let mut conditions = snapshot.cluster.status.iter().flat_map(|status| &status.conditions);
+        if conditions.all(|condition| condition.message != note) {
+            events.push(Write::warning(RETENTION_KEPT, note));
+        }
+    }
+    events
 }
 
 fn describe((name, value): &(String, Option<String>)) -> String {
@@ -194,39 +235,11 @@ fn describe((name, value): &(String, Option<String>)) -> String {
     }
 }
 
-/// The addresses of the ready brokers on the operator's or the first internal listener, and its TLS. Brokers that have not just
-/// responded are left out: connecting to them would only take time.
-pub fn bootstrap_servers(
-    cluster: &ChronikCluster,
-    names: &Names,
-    facts: &Facts,
-) -> Option<(String, Option<Arc<OperatorTls>>)> {
-    let tls = if uses_operator_listener(cluster, facts) { Some(facts.tls.clone()?) } else { None };
-    let listener = cluster.spec.listeners.iter().find(|l| l.kind == ListenerType::Internal)?;
-
-    let brokers = crate::cluster::names::brokers(cluster);
-    let brokers = brokers.into_iter().filter(|(id, _)| facts.responds(*id));
-    let pods = brokers.filter_map(|(id, pool)| facts.pods.get(&names.pod(&pool.name, id)));
-    let ready = pods.filter(|pod| PodFacts::of(pod).ready);
-    let addresses = ready.filter_map(|pod| {
-        // A pod that waits for its restart may still have another port.
-        let own = PodFacts::of(pod).listeners.into_iter().find(|(name, _)| *name == listener.name);
-        let port = match tls {
-            Some(_) => PodFacts::of(pod).peer_tls.is_on().then_some(OPERATOR_PORT)?,
-            None => own.map_or(listener.port, |(_, port)| port),
-        };
-        Some(host_port(pod.status.as_ref()?.pod_ip.as_ref()?, port))
-    });
-
-    let addresses: Vec<String> = addresses.collect();
-    (!addresses.is_empty()).then(|| (addresses.join(","), tls))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::cluster::build::tests::small;
-    use crate::cluster::desired::settings;
+    use crate::cluster::observed::facts::Facts;
     use crate::crd::cluster::{Policy, WalProfile};
 
     fn set(pairs: &[(&str, &str)]) -> Vec<ConfigEntry> {
@@ -288,21 +301,16 @@ mod tests {
     }
 
     #[test]
-    fn a_restored_cluster_keeps_its_retention_unless_the_spec_has_another() {
+    fn retention_is_only_changed_by_a_value_in_the_spec() {
         let found = set(&[
             ("log.retention.ms", "-1"),
             ("log.retention.bytes", "9"),
             ("log.cleanup.policy", "compact"),
             ("message.max.bytes", "9"),
         ]);
-        let mut spec = small().spec;
-        (spec.restore_from, spec.config) =
-            (Some("old".into()), [("log.retention.bytes".into(), "7".into())].into());
-        let changes = Vec::from_iter(
-            steps(&settings::live(&spec, &Facts::default()), &found)
-                .iter()
-                .map(|it| describe(&it.changes[0])),
-        );
+        let wanted = wanted(&[], &[("log.retention.bytes", "7")], None);
+        assert_eq!(kept_retention(&wanted, &found), ["log.cleanup.policy=compact", "log.retention.ms=-1"]);
+        let changes = Vec::from_iter(steps(&wanted, &found).iter().map(|it| describe(&it.changes[0])));
         assert_eq!(changes, ["log.retention.bytes=7", "message.max.bytes removed"]);
     }
 
