@@ -152,7 +152,7 @@ impl Facts {
         let address = pod.status.as_ref()?.pod_ip.as_ref()?.parse().ok()?;
         let is_running = not_running(pod).is_none() && pod.metadata.deletion_timestamp.is_none();
         let tls = if PeerTls::of(&pod.metadata).is_on() { Some(self.tls.clone()?) } else { None };
-        Some(Endpoint { address, token: self.token.clone()?, tls }).filter(|_| is_running)
+        is_running.then_some(Endpoint { address, token: self.token.clone()?, tls })
     }
 
     /// Whether an object belongs to an earlier cluster with the same name, or to a StatefulSet of it. The garbage collector
