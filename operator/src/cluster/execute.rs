@@ -193,6 +193,11 @@ impl<'a, K: Kubernetes, B: Brokers> Executor<'a, K, B> {
             }
         }
 
+        // The garbage collector would delete a StatefulSet of a deleted cluster again, but not the claims that it has created.
+        if live.is_none() && target.is::<StatefulSet>() && self.is_cluster_deleted().await? {
+            return Err(WriteError::Waiting("the cluster has been deleted".to_string()));
+        }
+
         let mut manifest = manifest.clone();
         manifest["metadata"]["annotations"][APPLIED] = hash.into();
         let applied = self.kubernetes.send(target, Request::Patch(Patch::Apply(&manifest))).await?;
@@ -204,6 +209,13 @@ impl<'a, K: Kubernetes, B: Brokers> Executor<'a, K, B> {
             Some(_) if same_intent => Effect::Corrected,
             Some(_) => Effect::Updated,
         })
+    }
+
+    /// Whether the cluster has been deleted since this reconciliation began.
+    async fn is_cluster_deleted(&self) -> Result<bool, Error> {
+        let found =
+            self.kubernetes.get::<ChronikCluster>(&self.cluster.name).await?.map(|cluster| cluster.metadata);
+        Ok(found.is_none_or(|found| found.uid != self.cluster.uid || found.deletion_timestamp.is_some()))
     }
 
     /// An object, and its metadata. `None` also if Kubernetes does not know its kind: only OpenShift has Routes.

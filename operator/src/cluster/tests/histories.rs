@@ -3,6 +3,7 @@
 use super::properties::Event::*;
 use super::properties::{Event, apply, run};
 use super::world::{Denied, Help, Kind, RETENTION, Setup, World};
+use crate::crd::ChronikCluster;
 use crate::crd::cluster::DeletionPolicy;
 
 const CLOUD: Setup =
@@ -252,6 +253,23 @@ fn a_paused_cluster_without_its_stateful_set_is_degraded() {
         "Paused",
         &["set spec.paused to false"],
     );
+}
+
+#[test]
+fn a_reconciliation_creates_no_stateful_set_for_a_cluster_that_was_deleted_meanwhile() {
+    let mut world = World::new(CLOUD);
+    // The cluster is read first, and the nodes soon afterwards.
+    world.operator.bug = Some(|world, answer| {
+        if let Some(clusters) = answer.downcast_mut::<Vec<ChronikCluster>>() {
+            clusters.retain(|_| world.operator.reads.0 == 0);
+        }
+    });
+    [DeleteStatefulSet, Reconcile].into_iter().try_for_each(|event| apply(&mut world, event)).unwrap();
+    assert!(world.kubernetes.set().is_none());
+
+    world.operator.bug = None;
+    apply(&mut world, Reconcile).unwrap();
+    assert!(world.kubernetes.set().is_some());
 }
 
 fn cluster_id(world: &World) -> String {
