@@ -13,7 +13,6 @@ use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::Registry;
 
 use crate::crd::{ChronikCluster, ChronikTopic, conditions};
-use crate::dependent::Dependent;
 use crate::restart_cause::Cause;
 
 type Labels = Vec<(&'static str, &'static str)>;
@@ -151,12 +150,17 @@ impl Metrics {
         // A scrape in between would miss a series.
         let _registry = lock(&self.registry);
         self.unready_topics.clear();
-        for topic in topics.iter().filter(|topic| !conditions::is_true(topic.conditions(), "Ready")) {
+        for topic in topics {
+            let mut all = topic.status.iter().flat_map(|status| &status.conditions);
+            let ready = all.find(|condition| condition.type_ == "Ready");
+            if ready.is_some_and(|ready| ready.status == "True") {
+                continue;
+            }
             let labels = [
                 ("cluster_namespace", topic.namespace().unwrap_or_default()),
-                ("broker_cluster", topic.cluster().to_string()),
+                ("broker_cluster", topic.spec.cluster_ref.name.clone()),
                 ("name", topic.name_any()),
-                ("reason", topic.ready_reason().unwrap_or("Unknown").to_string()),
+                ("reason", ready.map_or("Unknown", |ready| &ready.reason).to_string()),
             ];
             self.unready_topics.get_or_create(&labels).set(1);
         }

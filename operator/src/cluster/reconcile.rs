@@ -21,6 +21,7 @@ use super::phases::{live, objects, ownership, placement, records, scale_request,
 use super::plan::{self, Decision, Plan};
 use super::queries;
 use super::snapshot::Snapshot;
+use super::status::live::Outcome;
 use super::write::Write;
 use crate::context::Options;
 use crate::crd::ChronikCluster;
@@ -107,9 +108,10 @@ impl<'a, K: Kubernetes, B: Brokers> Reconciler<'a, K, B> {
         write_metadata(executor, &owners).await?;
         write_metadata(executor, &records::metadata(&snapshot)).await?;
 
-        snapshot.facts.answers = answers::ask_all(brokers, &snapshot).await;
-        snapshot.facts.shared_nodes = shared_nodes::ask(brokers, &snapshot).await;
-        snapshot.facts.shared_racks = shared_nodes::ask_racks(brokers, &snapshot).await;
+        let Snapshot { cluster, names, facts, .. } = &mut snapshot;
+        facts.answers = answers::ask_all(brokers, cluster, names, facts).await;
+        facts.shared_nodes = shared_nodes::ask(brokers, cluster, names, facts).await;
+        facts.shared_racks = shared_nodes::ask_racks(brokers, cluster, names, facts).await;
         for phase in [records::new_disks, records::contents_of_disks] {
             let writes = phase(&snapshot);
             executor.in_order(&writes).await?;
@@ -132,7 +134,7 @@ impl<'a, K: Kubernetes, B: Brokers> Reconciler<'a, K, B> {
         let progress = self.apply_spec(executor, &snapshot, &findings).await?;
         executor.in_order(&records::ended_marks(&snapshot, progress.stepped_broker)).await?;
 
-        snapshot.facts.last_warning = warnings::last(kubernetes, &snapshot).await?;
+        snapshot.facts.last_warning = warnings::last(kubernetes, &snapshot.cluster, &snapshot.facts).await?;
         let status = report::status(&snapshot, kubernetes.now(), &findings, &progress);
         match executor.in_order(&report::writes(&snapshot, &status)).await {
             Ok(()) => Ok(report::requeue(&snapshot, &findings, &progress, &status)),
@@ -178,7 +180,7 @@ impl<'a, K: Kubernetes, B: Brokers> Reconciler<'a, K, B> {
         // After the deletion of a pod, the facts still contain it. Calls to it could hang until they time out, so the
         // settings that running brokers accept are left to a later reconciliation.
         let live = match decision {
-            Decision::Delete(_) => live::Outcome::NotAttempted,
+            Decision::Delete(_) => Outcome::NotAttempted,
             _ => live::apply(brokers, executor, snapshot).await,
         };
         executor.in_order(&live::events(snapshot, &live)).await?;
@@ -212,7 +214,7 @@ impl<'a, K: Kubernetes, B: Brokers> Reconciler<'a, K, B> {
             lease: step::lease_status(snapshot, &survey.lease, step::last_renewal(snapshot)),
             other_waits: Vec::new(),
             stepped_broker: None,
-            live: live::Outcome::NotAttempted,
+            live: Outcome::NotAttempted,
             checked,
             survey,
             budget,

@@ -5,18 +5,16 @@ use k8s_openapi::jiff::Timestamp;
 use kube::{Error, ResourceExt};
 
 use super::desired::address::host_port;
-use super::desired::ip_families;
 use super::interface::{Endpoint, Kubernetes, Servers};
 use super::names::{self, Names};
 use super::observed::facts::{Facts, PodFacts};
 use super::observed::members::{self, Members};
 use super::observed::next_pod::NextPod;
-use super::observed::peer_tls::{PeerTls, uses_operator_listener};
+use super::observed::peer_tls::uses_operator_listener;
 use super::observed::search::Searches;
-use super::observed::{displacement, fetch, inventory, spread};
+use super::observed::{fetch, inventory, spread};
 use super::write::Write;
 use crate::broker::kafka::OPERATOR_PORT;
-use crate::cluster::build;
 use crate::context::Options;
 use crate::crd::ChronikCluster;
 use crate::crd::cluster::{ListenerType, Pool};
@@ -91,21 +89,6 @@ impl Snapshot {
         NextPod { cluster: &self.cluster, names: &self.names, facts: &self.facts, pool, broker }
     }
 
-    /// What the objects are built from.
-    pub fn build_input(&self) -> build::Input<'_> {
-        let Snapshot { options, cluster, names, facts, .. } = self;
-        build::Input {
-            cluster,
-            names,
-            cluster_id: self.cluster_id().unwrap_or_default(),
-            image: self.image(),
-            pools_held_by_racks: displacement::pools_held_by_racks(cluster, names, facts),
-            listens_on_ipv6: ip_families::listens_on_ipv6(&cluster.spec, options, facts),
-            peer_tls: PeerTls::wanted(cluster, facts),
-            options,
-        }
-    }
-
     /// The admin API of the broker with the newest metadata.
     pub fn endpoint(&self) -> Option<Endpoint> {
         let (id, _) = self.facts.newest_view()?;
@@ -136,14 +119,5 @@ impl Snapshot {
         let addresses = addresses.collect::<Vec<_>>().join(",");
         let cluster_id = self.cluster_id().map(str::to_string);
         (!addresses.is_empty()).then_some(Servers { addresses, cluster_id, tls })
-    }
-}
-
-#[cfg(test)]
-impl Snapshot {
-    pub fn of(mut cluster: ChronikCluster, facts: Facts) -> Snapshot {
-        let names = Names::of(&cluster, "cluster.local");
-        let members = members::resolve(&mut cluster, &names, &facts);
-        Snapshot { now: Timestamp::now(), options: build::tests::options(), cluster, names, members, facts }
     }
 }

@@ -8,12 +8,16 @@ use std::time::Duration;
 use k8s_openapi::api::core::v1::{LocalObjectReference, ResourceRequirements, Toleration};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+use k8s_openapi::jiff::Timestamp;
 use kube::Resource;
 use serde::Serialize;
 use serde_json::json;
 
 use super::*;
 use crate::cluster::desired::ip_families::listens_on_ipv6;
+use crate::cluster::observed::facts::Facts;
+use crate::cluster::observed::members;
+use crate::cluster::snapshot::Snapshot;
 use crate::crd::ChronikClusterSpec;
 use crate::crd::cluster::{
     DeletionPolicy, Engine, Io, IpFamily, IpFamilyPolicy, Listener, ListenerType, NetworkPolicySpec, Pool,
@@ -131,6 +135,14 @@ pub fn options() -> Options {
         identity: "op".into(),
         operator_namespace: "chronik-system".into(),
         pods_use_ipv6: false,
+    }
+}
+
+impl Snapshot {
+    pub fn of(mut cluster: ChronikCluster, facts: Facts) -> Snapshot {
+        let names = Names::of(&cluster, "cluster.local");
+        let members = members::resolve(&mut cluster, &names, &facts);
+        Snapshot { now: Timestamp::now(), options: options(), cluster, names, members, facts }
     }
 }
 

@@ -13,8 +13,8 @@ use kube::ResourceExt;
 use crate::cluster::names;
 use crate::cluster::names::{CLUSTER_LABEL, DATA, DISK_UUID, Names, RETIRED, WAL};
 use crate::cluster::observed::facts::{Facts, NotRunning, PodFacts};
-use crate::cluster::observed::nodes;
 use crate::cluster::observed::successor::is_default;
+use crate::cluster::observed::{marks, nodes};
 use crate::cluster::quantity::millis;
 use crate::crd::ChronikCluster;
 use crate::crd::cluster::{MinimumSize, Pool, Volume};
@@ -74,7 +74,7 @@ fn plan_pool(plan: &mut Plan, names: &Names, facts: &Facts, pool: &Pool) {
         for (template, volume) in volumes(pool) {
             let name = format!("{template}-{}", names.pod(&pool.name, id));
             let Some(claim) = facts.claims.get(&name) else { continue };
-            if is_unused(names, facts, pool, id, claim) {
+            if marks::is_unused(names, facts, pool, id, claim) {
                 if has_lost_its_node(facts, claim) {
                     plan.replace.push(name);
                 } else if request(claim).and_then(millis) != millis(&volume.size) {
@@ -106,27 +106,6 @@ fn plan_pool(plan: &mut Plan, names: &Names, facts: &Facts, pool: &Pool) {
         // Only once the templates have the new size would deleted claims be recreated with it.
         plan.replace.append(&mut replace);
     }
-}
-
-/// Whether the StatefulSet has created a claim that never had a volume, and is not being restored from a backup.
-pub fn is_unused(
-    names: &Names,
-    facts: &Facts,
-    pool: &Pool,
-    broker: i32,
-    claim: &PersistentVolumeClaim,
-) -> bool {
-    let data = facts.claims.get(&names.data_claim(&pool.name, broker));
-    claim.status.as_ref().is_some_and(|status| status.phase.as_deref() == Some("Pending"))
-        && claim.spec.as_ref().is_some_and(|spec| {
-            spec.volume_name.is_none()
-                && spec.data_source.is_none()
-                && spec.data_source_ref.is_none()
-                && spec.selector.is_none()
-        })
-        && claim.labels().get(CLUSTER_LABEL) == Some(&names.cluster)
-        && claim.metadata.deletion_timestamp.is_none()
-        && data.is_none_or(|data| !data.annotations().contains_key(DISK_UUID))
 }
 
 /// Whether a claim waits for a volume on a node that takes no pod any more. Not every provisioner gives that node up by itself.

@@ -4,17 +4,19 @@ use std::collections::BTreeMap;
 
 use futures::future::{join, join_all, join3};
 
-use super::facts::Answers;
+use super::facts::{Answers, Facts};
 use crate::broker::admin::Readiness;
 use crate::cluster::interface::{Brokers, Endpoint};
-use crate::cluster::names;
-use crate::cluster::snapshot::Snapshot;
+use crate::cluster::names::{self, Names};
+use crate::crd::ChronikCluster;
 
 /// Calls the admin API of every broker that has an address, concurrently. This may take as long as the time limits of the
 /// calls.
 pub async fn ask_all(
     api: &impl Brokers,
-    Snapshot { cluster, names, facts, .. }: &Snapshot,
+    cluster: &ChronikCluster,
+    names: &Names,
+    facts: &Facts,
 ) -> BTreeMap<i32, Answers> {
     let endpoints: BTreeMap<i32, Endpoint> = names::brokers(cluster)
         .into_iter()

@@ -5,7 +5,7 @@ use chronik_logic_data::empty_volumes;
 use kube::ResourceExt;
 
 use super::facts::{Facts, PodFacts, last_exit_message, recorded_disk};
-use crate::cluster::desired::storage;
+use super::marks;
 use crate::cluster::names::{self, CLUSTER_ID, CLUSTER_LABEL, Names, START_EMPTY};
 use crate::crd::ChronikCluster;
 use crate::crd::cluster::Pool;
@@ -46,7 +46,7 @@ fn is_empty(names: &Names, facts: &Facts, pool: &Pool, broker: i32) -> bool {
         let is_known_empty = facts.stateful_sets.is_empty() && !claim.annotations().contains_key(CLUSTER_ID);
         // A claim without the cluster's label was made by a user, who expects records on it.
         claim.labels().contains_key(CLUSTER_LABEL)
-            && (has_found_nothing || is_known_empty || storage::is_unused(names, facts, pool, broker, claim))
+            && (has_found_nothing || is_known_empty || marks::is_unused(names, facts, pool, broker, claim))
     })
 }
 

@@ -120,6 +120,27 @@ pub fn awaits_new_disk(
     is_needed && facts.claims.get(&names.data_claim(&pool.name, broker)).is_none_or(is_new)
 }
 
+/// Whether the StatefulSet has created a claim that never had a volume, and is not being restored from a backup.
+pub fn is_unused(
+    names: &Names,
+    facts: &Facts,
+    pool: &Pool,
+    broker: i32,
+    claim: &PersistentVolumeClaim,
+) -> bool {
+    let data = facts.claims.get(&names.data_claim(&pool.name, broker));
+    claim.status.as_ref().is_some_and(|status| status.phase.as_deref() == Some("Pending"))
+        && claim.spec.as_ref().is_some_and(|spec| {
+            spec.volume_name.is_none()
+                && spec.data_source.is_none()
+                && spec.data_source_ref.is_none()
+                && spec.selector.is_none()
+        })
+        && claim.labels().get(CLUSTER_LABEL) == Some(&names.cluster)
+        && claim.metadata.deletion_timestamp.is_none()
+        && data.is_none_or(|data| !data.annotations().contains_key(DISK_UUID))
+}
+
 /// Whether all claims of a broker exist, and belong together. Otherwise, somebody has deleted only one of them.
 pub fn are_created_together(names: &Names, facts: &Facts, pool: &Pool, broker: i32) -> bool {
     let created =

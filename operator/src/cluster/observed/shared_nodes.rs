@@ -9,7 +9,6 @@ use super::nodes;
 use crate::broker::admin::SafetyCheck;
 use crate::cluster::interface::Brokers;
 use crate::cluster::names::{self, Names};
-use crate::cluster::snapshot::Snapshot;
 use crate::crd::ChronikCluster;
 
 /// The brokers of each node that has any.
@@ -24,21 +23,29 @@ pub fn brokers_by_node(cluster: &ChronikCluster, names: &Names, facts: &Facts) -
 }
 
 /// The nodes with several brokers. The facts must have the brokers' answers.
-pub async fn ask(api: &impl Brokers, snapshot: &Snapshot) -> Vec<SharedNode> {
-    let Snapshot { cluster, names, facts, .. } = snapshot;
-    ask_each(api, snapshot, brokers_by_node(cluster, names, facts)).await
+pub async fn ask(
+    api: &impl Brokers,
+    cluster: &ChronikCluster,
+    names: &Names,
+    facts: &Facts,
+) -> Vec<SharedNode> {
+    ask_each(api, cluster, names, facts, brokers_by_node(cluster, names, facts)).await
 }
 
 /// The racks with several brokers, if there is more than one rack. The facts must have the shared nodes.
-pub async fn ask_racks(api: &impl Brokers, snapshot: &Snapshot) -> Vec<SharedNode> {
-    let facts = &snapshot.facts;
+pub async fn ask_racks(
+    api: &impl Brokers,
+    cluster: &ChronikCluster,
+    names: &Names,
+    facts: &Facts,
+) -> Vec<SharedNode> {
     let mut racks = brokers_by_rack(facts);
     if racks.len() < 2 {
         return Vec::new();
     }
     // Racks may be named after the nodes.
     racks.retain(|_, brokers| facts.shared_nodes.iter().all(|node| node.brokers != *brokers));
-    ask_each(api, snapshot, racks).await
+    ask_each(api, cluster, names, facts, racks).await
 }
 
 /// The registered brokers of each rack.
@@ -54,20 +61,27 @@ pub fn brokers_by_rack(facts: &Facts) -> BTreeMap<String, Vec<i32>> {
 
 async fn ask_each(
     api: &impl Brokers,
-    snapshot: &Snapshot,
+    cluster: &ChronikCluster,
+    names: &Names,
+    facts: &Facts,
     groups: BTreeMap<String, Vec<i32>>,
 ) -> Vec<SharedNode> {
     let shared = groups.into_iter().filter(|(_, brokers)| brokers.len() > 1);
     let calls = shared.map(|(name, brokers)| async move {
-        let pre_restart = pre_restart(api, snapshot, &brokers).await;
+        let pre_restart = pre_restart(api, cluster, names, facts, &brokers).await;
         SharedNode { name, brokers, pre_restart }
     });
     join_all(calls).await
 }
 
 /// Asks one of these brokers about all of them, so that the work is divided among the nodes.
-async fn pre_restart(api: &impl Brokers, snapshot: &Snapshot, brokers: &[i32]) -> Answer<SafetyCheck> {
-    let Snapshot { cluster, names, facts, .. } = snapshot;
+async fn pre_restart(
+    api: &impl Brokers,
+    cluster: &ChronikCluster,
+    names: &Names,
+    facts: &Facts,
+    brokers: &[i32],
+) -> Answer<SafetyCheck> {
     let pools = names::brokers(cluster);
     let (asked, endpoint) = brokers.iter().find_map(|id| {
         let pod = facts.pods.get(&names.pod(&pools.get(id)?.name, id))?;

@@ -8,8 +8,8 @@ use kube::{Error, ResourceExt};
 use super::facts::{Facts, PodFacts};
 use super::{inventory, nodes};
 use crate::cluster::interface::{Kubernetes, Query};
-use crate::cluster::snapshot::Snapshot;
 use crate::context::truncate;
+use crate::crd::ChronikCluster;
 
 /// Earlier warnings are often about what has only not been created yet.
 const WAIT_MIN: SignedDuration = SignedDuration::from_mins(1);
@@ -19,10 +19,11 @@ const OBJECTS_MAX: usize = 8;
 /// `None` while the cluster has not waited for long, and if the operator may not read Events.
 pub async fn last(
     kubernetes: &impl Kubernetes,
-    Snapshot { now, cluster, facts, .. }: &Snapshot,
+    cluster: &ChronikCluster,
+    facts: &Facts,
 ) -> Result<Option<String>, Error> {
     let since = cluster.status.as_ref().and_then(|status| status.waiting_since.as_ref());
-    if since.is_none_or(|since| now.duration_since(since.0) < WAIT_MIN) {
+    if since.is_none_or(|since| kubernetes.now().duration_since(since.0) < WAIT_MIN) {
         return Ok(None);
     }
 

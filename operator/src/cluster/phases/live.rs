@@ -14,10 +14,8 @@ use crate::cluster::desired::settings::{self, Live, PROFILE_SETTING, built_in, p
 use crate::cluster::execute::{Executor, WriteError};
 use crate::cluster::interface::{Brokers, Change, Kubernetes};
 use crate::cluster::snapshot::Snapshot;
+use crate::cluster::status::live::{Outcome, RETENTION_KEPT, describe_kept};
 use crate::cluster::write::Write;
-
-/// The reason of the condition ConfigApplied while the brokers have retention settings that the spec lacks.
-pub const RETENTION_KEPT: &str = "RetentionKept";
 
 /// The changes of one request to the brokers, which applies all of them or none.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,36 +23,6 @@ pub struct Step {
     /// Whether the step only removes settings.
     pub removes: bool,
     pub changes: Vec<(String, Option<String>)>,
-}
-
-/// Whether the brokers' live settings match the spec.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub enum Outcome {
-    /// No broker is ready.
-    #[default]
-    NotAttempted,
-    Applied {
-        /// The settings that have just been changed.
-        altered: Vec<String>,
-        /// The retention settings that stay although the spec lacks them.
-        kept: Vec<String>,
-    },
-    /// The errors for what the brokers rejected; the rest is applied.
-    Refused {
-        settings: Vec<String>,
-        removals: Vec<String>,
-        altered: Vec<String>,
-    },
-    Unreachable(String),
-}
-
-impl Outcome {
-    fn altered(&self) -> &[String] {
-        match self {
-            Outcome::Applied { altered, .. } | Outcome::Refused { altered, .. } => altered,
-            Outcome::NotAttempted | Outcome::Unreachable(_) => &[],
-        }
-    }
 }
 
 /// The cluster-wide defaults that are set at the brokers, by name.
@@ -94,15 +62,6 @@ fn kept_retention(wanted: &Live, found: &[ConfigEntry]) -> Vec<String> {
     };
     let kept = current(found).into_iter().filter(|(name, _)| is_kept(name));
     kept.map(|(name, value)| format!("{name}={value}")).collect()
-}
-
-/// Says which retention settings were kept, and how to change them.
-pub fn describe_kept(kept: &[String]) -> String {
-    format!(
-        "the brokers keep {}, which spec.config lacks, because removing a retention setting could delete records. To change \
-         one, give it a value in spec.config",
-        kept.join(", ")
-    )
 }
 
 fn differs(current: &Current<'_>, name: &str, value: &str) -> bool {

@@ -10,10 +10,12 @@ use super::checks::Checked;
 use super::passthrough;
 use crate::cluster::build::{self, Objects, old_listeners};
 use crate::cluster::desired::storage::{self, Recreate};
-use crate::cluster::desired::{metadata, tier};
+use crate::cluster::desired::{ip_families, metadata, tier};
 use crate::cluster::execute::{Applied, Executor};
 use crate::cluster::interface::{Brokers, Kubernetes, Object, Target};
 use crate::cluster::names::RETRIED;
+use crate::cluster::observed::displacement;
+use crate::cluster::observed::peer_tls::PeerTls;
 use crate::cluster::plan::Broker;
 use crate::cluster::snapshot::Snapshot;
 use crate::cluster::status::POD_REFUSED;
@@ -21,9 +23,17 @@ use crate::cluster::write::{ClaimDeletion, Write};
 
 /// The objects that the spec asks for, adjusted for brokers that have not restarted yet.
 pub fn build(snapshot: &Snapshot) -> Result<Objects, serde_yaml::Error> {
-    let Snapshot { cluster, names, facts, .. } = snapshot;
-    let founded = tier::restore::as_founded(cluster, names, facts);
-    let mut objects = build::objects(&build::Input { cluster: &founded, ..snapshot.build_input() })?;
+    let Snapshot { options, cluster, names, facts, .. } = snapshot;
+    let mut objects = build::objects(&build::Input {
+        cluster: &tier::restore::as_founded(cluster, names, facts),
+        names,
+        cluster_id: snapshot.cluster_id().unwrap_or_default(),
+        image: snapshot.image(),
+        pools_held_by_racks: displacement::pools_held_by_racks(cluster, names, facts),
+        listens_on_ipv6: ip_families::listens_on_ipv6(&cluster.spec, options, facts),
+        peer_tls: PeerTls::wanted(cluster, facts),
+        options,
+    })?;
     old_listeners::keep_reachable(&mut objects, cluster, facts);
     Ok(objects)
 }

@@ -9,7 +9,7 @@ use serde_json::json;
 
 use super::budget::Budget;
 use super::checks::Checked;
-use super::{live, secrets};
+use super::secrets;
 use crate::cluster::blocker::Blocker;
 use crate::cluster::execute::Applied;
 use crate::cluster::interface::error_message;
@@ -17,7 +17,7 @@ use crate::cluster::plan::Decision;
 use crate::cluster::probe::Probe;
 use crate::cluster::queries::Survey;
 use crate::cluster::snapshot::Snapshot;
-use crate::cluster::status;
+use crate::cluster::status::{self, live};
 use crate::cluster::write::Write;
 use crate::crd::cluster::{LeaseStatus, Operation};
 use crate::crd::{ChronikCluster, ChronikClusterStatus, conditions};

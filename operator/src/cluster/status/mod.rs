@@ -3,6 +3,7 @@
 //! conditions. Pure functions.
 
 mod availability;
+pub mod live;
 mod pods;
 mod problem;
 mod problems;
@@ -27,7 +28,6 @@ use super::names::{self, Names};
 use super::observed::facts::{Answers, Facts, NotRunning, PodFacts, recorded_disk};
 use super::observed::members::Members;
 use super::observed::{founding, nodes};
-use super::phases::live;
 use super::plan::{ConfigVerdict, Decision};
 use crate::crd::cluster::{
     BrokerStatus, ChronikClusterStatus, DiskCopy, Engine, LeaseStatus, Listener, ListenerStatus, Operation,

@@ -7,7 +7,7 @@ use kube::ResourceExt;
 
 use super::pods::{awaits_new_node, has_unusable_disk, pod_problems};
 use super::problem::Problem;
-use super::{GROWING, Input};
+use super::{GROWING, Input, live};
 use crate::cluster::blocker::Blocker;
 use crate::cluster::desired::storage;
 use crate::cluster::desired::tier::{guard, restore};
@@ -15,7 +15,6 @@ use crate::cluster::names;
 use crate::cluster::observed::facts::{NotRunning, PodFacts, SharedNode, recorded_disk};
 use crate::cluster::observed::foreign_claims::VOLUME_CONFLICT;
 use crate::cluster::observed::{founding, marks, nodes, racks};
-use crate::cluster::phases::live;
 use crate::cluster::plan::{ConfigVerdict, why_not_stop};
 use crate::crd::cluster::{BrokerStatus, Operation, OperationKind};
 
