@@ -28,7 +28,16 @@ pub fn has_lost_all_disks(cluster: &ChronikCluster, names: &Names, facts: &Facts
     is_recorded(cluster)
         && facts.claim_conflicts.is_empty()
         && !has_disk(cluster, names, facts)
-        && names::brokers(cluster).into_iter().all(|(id, pool)| is_empty(names, facts, pool, id))
+        && names::brokers(cluster)
+            .into_iter()
+            .all(|(id, pool)| has_never_joined(cluster, id) || is_empty(names, facts, pool, id))
+}
+
+/// Whether the status knows the members of the cluster, and this broker is none of them. It may have no node to report from.
+fn has_never_joined(cluster: &ChronikCluster, broker: i32) -> bool {
+    let known = cluster.status.iter().flat_map(|status| &status.brokers);
+    let members: Vec<i32> = known.filter(|known| known.partitions.is_some()).map(|known| known.id).collect();
+    !members.is_empty() && !members.contains(&broker)
 }
 
 /// A new claim may have been bound to an old volume, so a broker that has volumes has to report that they are empty.

@@ -299,6 +299,23 @@ fn a_cluster_without_disks_stays_down_until_an_empty_start_is_confirmed() {
     }
 }
 
+/// The new brokers get volumes, and then lose their nodes to the old ones.
+#[test]
+fn brokers_that_have_never_joined_do_not_hide_the_loss_of_all_disks() {
+    let mut world = World::new(Setup { is_disposable: false, ..CLOUD });
+    let events = [
+        Scale(5),
+        DeleteAllClaimsAndPods,
+        Run(30),
+        Wait { minutes: 2 },
+        Run(30),
+        Wait { minutes: 2 },
+        Run(30),
+    ];
+    events.into_iter().try_for_each(|event| apply(&mut world, event)).unwrap();
+    assert_degraded(&world, "NoDiskLeft", &[]);
+}
+
 #[test]
 fn an_empty_start_is_completed_wherever_the_operator_is_killed() {
     let mut confirmed = after(Setup { has_wal: true, ..CLOUD }, &[DeleteAllClaimsAndPods]);

@@ -240,7 +240,9 @@ fn finish(world: &mut World) -> Result<(), Harm> {
             return Ok(());
         }
     }
-    Err(format!("names no remedy: {:?}", world.condition("Degraded").map(|degraded| &degraded.message)))
+    let mut conditions = world.cluster.status.iter().flat_map(|status| &status.conditions);
+    let ready = conditions.find(|condition| condition.type_ == "Ready");
+    Err(format!("names no remedy: {:?}", world.condition("Degraded").or(ready).map(|shown| &shown.message)))
 }
 
 pub fn run(setup: Setup, bug: Option<Bug>, events: &[Event]) -> Result<World, Harm> {
