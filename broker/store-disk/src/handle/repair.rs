@@ -76,8 +76,8 @@ async fn search(partition: Arc<Partition>, offsets: Range<Offset>) -> Result<Rep
     })
 }
 
-/// The recorded holes, except those that can be read from `from` on. A file may have been unreadable for one start, and only the
-/// last replica that may lead searches its disk again. Blocks.
+/// The recorded holes, except those that this disk can fill from `from` on. A file may have been unreadable for one start, or a
+/// run may have lost only its item in the WAL, and only the last replica that may lead searches its disk for them. Blocks.
 fn current_holes(partition: &Partition, from: Offset) -> Vec<Range<Offset>> {
     let mut holes = Vec::new();
     for hole in partition.repairing().holes() {
@@ -89,14 +89,9 @@ fn current_holes(partition: &Partition, from: Offset) -> Vec<Range<Offset>> {
     holes
 }
 
-/// Whether the log has an intact batch with this offset. Blocks.
+/// Whether any of the partition's files has an intact batch with this offset. Blocks.
 fn has_batch_at(partition: &Partition, offset: Offset) -> bool {
-    let mut is_found = false;
-    let searched = partition.reader().search_log(offset..offset + 1, &mut |_, _| {
-        is_found = true;
-        Ok(false)
-    });
-    searched.is_ok() && is_found
+    partition.reader().search_disk(offset..offset + 1, 0).is_ok_and(|(batches, _)| !batches.is_empty())
 }
 
 /// Checks that this replica can answer the request, and returns how far its log is compacted.

@@ -226,6 +226,14 @@ impl Fixture {
         chronik_client::batches(answer.batches.0).map(|batch| batch.unwrap().next_offset - 1).collect()
     }
 
+    /// The records that this replica tells another fenced one that it lacks, when it is asked about the offset `from`.
+    fn holes_from(&self, from: Offset) -> Vec<std::ops::Range<Offset>> {
+        let request =
+            RepairRequest { partition: self.id, offsets: from..from, is_whole_copy: false, is_search: true };
+        let answer = self.storage.runtime.block_on(read_for_repair(self.partition(), request));
+        answer.unwrap().log.unwrap().holes
+    }
+
     /// The keys that `read_committed` gets.
     fn committed(&self) -> Vec<String> {
         let reader = self.storage.reader(self.id);
@@ -409,23 +417,17 @@ fn a_damaged_replica_is_named_unless_it_is_known_to_lack_the_records() {
 
 #[test]
 fn a_replica_whose_file_is_readable_again_does_not_deny_its_records() {
-    let holes = |fixture: &Fixture| {
-        let request =
-            RepairRequest { partition: fixture.id, offsets: 2..2, is_whole_copy: false, is_search: true };
-        let answer = fixture.storage.runtime.block_on(read_for_repair(fixture.partition(), request));
-        answer.unwrap().log.unwrap().holes
-    };
     let mut fixture = Fixture::with_transactions();
     let mut intact = Vec::new();
     fixture.edit_segment(|content| intact = std::mem::replace(content, vec![0; content.len()]));
     fixture.crash();
     fixture.storage.checkpoint(true).unwrap();
-    assert_eq!(holes(&fixture), [0..1, 2..3, 4..5]);
+    assert_eq!(fixture.holes_from(2), [0..1, 2..3, 4..5]);
 
     fixture.edit_segment(|content| *content = intact);
     fixture.flip_in_segment("<once>");
     fixture.storage.restart();
-    assert_eq!(holes(&fixture), [0..1, 4..5]);
+    assert_eq!(fixture.holes_from(2), [0..1, 4..5]);
 }
 
 #[test]
@@ -497,6 +499,15 @@ fn a_start_does_not_overwrite_an_intact_run_in_an_unlisted_segment() {
 fn another_replica_gets_an_intact_run_that_is_not_listed() {
     for is_file_listed in [true, false] {
         assert_eq!(with_a_damaged_item(is_file_listed).sent_to_fenced(0..3), [0, 1, 2]);
+    }
+}
+
+#[test]
+fn a_replica_does_not_deny_an_intact_run_that_is_not_listed() {
+    for is_file_listed in [true, false] {
+        let fixture = with_a_damaged_item(is_file_listed);
+        assert_eq!(fixture.partition().repairing().holes().len(), 1);
+        assert_eq!(fixture.holes_from(1), []);
     }
 }
 
