@@ -9,7 +9,7 @@ mod refused_batches;
 pub(crate) mod throttler;
 
 use std::sync::Arc;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use arc_swap::ArcSwap;
 use chronik_base_logging::LineLimit;
@@ -37,6 +37,7 @@ use chronik_task_tier::Tier;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::protocol::StrBytes;
 use tokio::sync::{Mutex, Semaphore};
+use tokio::time::{Instant, timeout_at};
 
 pub use self::connection::ConnectionInfo;
 use self::fetch_memory::FetchMemory;
@@ -200,9 +201,10 @@ impl Broker {
         (e.code.code(), Some(StrBytes::from_string(e.message)))
     }
 
-    /// Changes the metadata, and waits for the change for at most `timeout_ms`. After a timeout the change continues,
-    /// and its result is unknown to the client, as in Kafka. The timeout starts when the change has got one of the
-    /// `CHANGES_MAX` slots.
+    /// Changes the metadata, and waits for the change for at most `timeout_ms`. The timeout starts when the change has got one
+    /// of the `CHANGES_MAX` slots. A change that has begun continues after it, and its result is unknown to the client, as in
+    /// Kafka. One that still waits for its turn is dropped, or the retries of clients could keep a slow controller busy for
+    /// ever. Without a positive timeout, the client does not wait for the result, and the change is never dropped.
     pub async fn change<T: Send + 'static>(
         self: &Arc<Self>,
         timeout_ms: i32,
@@ -210,21 +212,22 @@ impl Broker {
     ) -> Result<T, ControllerError> {
         let slot = self.change_slots.clone().acquire_owned().await;
         let broker = self.clone();
+        let limit = Duration::from_millis(u64::try_from(timeout_ms).unwrap_or(0));
+        let deadline = Instant::now() + limit;
         let change = self.metadata.control().spawn(async move {
             let _held = (slot, broker.change_turn.lock().await);
+            if !limit.is_zero() && Instant::now() >= deadline {
+                return Err(change_timed_out());
+            }
             broker.metadata.change(|image| Ok(decide(image))).await
         });
 
-        let limit = std::time::Duration::from_millis(u64::try_from(timeout_ms).unwrap_or(0));
-        match tokio::time::timeout(limit, change).await {
+        match timeout_at(deadline, change).await {
             Ok(Ok(outcome)) => outcome,
             Ok(Err(stopped)) => {
                 Err(ControllerError::new(ResponseError::UnknownServerError, stopped.to_string()))
             }
-            Err(_) => Err(ControllerError::new(
-                ResponseError::RequestTimedOut,
-                "Timed out waiting for the metadata change; it may still take effect",
-            )),
+            Err(_) => Err(change_timed_out()),
         }
     }
 
@@ -241,4 +244,9 @@ impl Broker {
         }
         self.change(timeout_ms, move |image| decide(image, &elements)).await
     }
+}
+
+fn change_timed_out() -> ControllerError {
+    let why = "Timed out waiting for the metadata change; it may still take effect";
+    ControllerError::new(ResponseError::RequestTimedOut, why)
 }

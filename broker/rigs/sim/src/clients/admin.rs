@@ -56,7 +56,7 @@ pub fn definition(run: &Run, topic: Topic) -> CreatableTopic {
 /// Creates a topic unless it exists, and returns its id. A broker that is behind may name an earlier one of the same name.
 pub async fn create_topic(route: &mut Route, topic: CreatableTopic) -> Uuid {
     let wanted = MetadataRequestTopic::default().with_name(Some(topic.name.clone()));
-    let request = CreateTopicsRequest::default().with_timeout_ms(2500).with_topics(vec![topic]);
+    let request = CreateTopicsRequest::default().with_timeout_ms(route.timeout_ms()).with_topics(vec![topic]);
     loop {
         let answer = route.retry(7, &request, |response| response.topics[0].error_code).await;
         match answer.error {
@@ -83,7 +83,7 @@ pub async fn create_topic(route: &mut Route, topic: CreatableTopic) -> Uuid {
 
 pub async fn delete_topic(route: &mut Route, id: Uuid) {
     let topic = DeleteTopicState::default().with_name(None).with_topic_id(id);
-    let request = DeleteTopicsRequest::default().with_timeout_ms(2500).with_topics(vec![topic]);
+    let request = DeleteTopicsRequest::default().with_timeout_ms(route.timeout_ms()).with_topics(vec![topic]);
     // After an attempt without an answer, the topic is unknown.
     let code = |code: i16| if code == ResponseError::UnknownTopicId.code() { 0 } else { code };
     route.retry(6, &request, |response| code(response.responses[0].error_code)).await;

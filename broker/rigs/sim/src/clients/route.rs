@@ -79,6 +79,11 @@ impl Route {
         Route { broker, patience: Duration::from_secs(3), fetch_wait_ms: 0, brokers: broker, stream: None }
     }
 
+    /// The timeout for a request that has one, which lets its response arrive in time.
+    pub fn timeout_ms(&self) -> i32 {
+        self.patience.as_millis() as i32 - 500
+    }
+
     /// One attempt. `None` if there is no answer.
     pub async fn call<R: Request>(&mut self, version: i16, request: &R) -> Option<R::Response> {
         self.attempt(version, request).await.flatten()

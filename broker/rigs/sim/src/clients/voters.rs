@@ -20,6 +20,9 @@ use crate::run::Run;
 
 /// Until a change is committed, including the requests that go to the broker which is down.
 const ELECTION_LIMIT: Duration = Duration::from_secs(60);
+/// A controller whose links are slow, but fast enough to stay elected, takes a round trip for each change that waits. Kafka's
+/// admin client would wait for 30 s.
+const ADMIN_PATIENCE: Duration = Duration::from_secs(10);
 /// The controller looks at the voters each second.
 const CHANGE_BEGINS_WITHIN: Duration = Duration::from_secs(5);
 
@@ -54,6 +57,7 @@ pub async fn expect_controller_without(run: &Run, slow: HostId) {
         .with_replication_factor(1);
     let change = async {
         let mut route = Route::new(run);
+        route.patience = ADMIN_PATIENCE;
         let id = create_topic(&mut route, topic).await;
         delete_topic(&mut route, id).await;
     };

@@ -239,3 +239,19 @@ async fn changes_that_outlive_their_requests_are_limited_and_do_not_delay_those_
     let _ = next.await;
     broker.change(30_000, nothing).await.unwrap();
 }
+
+#[tokio::test]
+async fn a_change_whose_client_has_timed_out_before_its_turn_is_dropped() {
+    let fixture = Fixture::new().await;
+    let broker = &fixture.broker;
+    let (decided, decisions) = std::sync::mpsc::channel();
+    let turn = broker.change_turn.lock().await;
+    for timeout_ms in [0, 1] {
+        let decided = decided.clone();
+        let change = broker.change(timeout_ms, move |_| (Vec::new(), decided.send(timeout_ms).unwrap()));
+        assert_eq!(change.await.unwrap_err().code, ResponseError::RequestTimedOut);
+    }
+    drop(turn);
+    broker.change(30_000, |_| (Vec::new(), ())).await.unwrap();
+    assert_eq!(Vec::from_iter(decisions.try_iter()), [0]);
+}
