@@ -160,13 +160,16 @@ impl Member<'_> {
         is_committed
     }
 
+    fn is_in_session(&self) -> bool {
+        self.confirmed.is_some_and(|confirmed| now() < confirmed + SESSION)
+    }
+
     /// A member is not forgotten before its session ends. A coordinator that was replaced may not know it, though.
     fn check_heartbeat<T>(&mut self, sent: Duration, answer: &Answer<T>) {
         use ResponseError::{FencedMemberEpoch, IllegalGeneration, UnknownMemberId};
         let is_forgotten =
             matches!(answer.error, Some(UnknownMemberId | IllegalGeneration | FencedMemberEpoch));
-        let is_in_session =
-            self.confirmed.is_some_and(|confirmed| now() < confirmed + SESSION) && answer.unanswered <= 1;
+        let is_in_session = self.is_in_session() && answer.unanswered <= 1;
         let is_sure = !self.run.mix.has_stale_brokers() && self.instance.is_none();
         ensure!(
             !(is_forgotten && is_in_session && is_sure),
@@ -188,7 +191,11 @@ impl Member<'_> {
                 .with_group_instance_id(self.instance.clone())
                 .with_generation_id(self.epoch);
             let (sent, answer) = (now(), self.route.retry(4, &request, |response| response.error_code).await);
+            // As in Kafka, any heartbeat succeeds while the group is being loaded, so it does not prove that a member whose
+            // session has ended is still known.
+            let was_in_session = self.is_in_session();
             self.check_heartbeat(sent, &answer);
+            self.confirmed.take_if(|_| !was_in_session);
             if answer.error != Some(ResponseError::RebalanceInProgress) {
                 return answer.error.map_or(Ok(()), Err);
             }
