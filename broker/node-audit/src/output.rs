@@ -7,7 +7,7 @@ use std::path::Path;
 
 use chronik_node_config::{AuditConfig, Destination};
 use chronik_store_disk::directory::durable::create_dir;
-use chronik_store_disk::wal::files::sync_dir;
+use chronik_store_disk::directory::durable::sync_dir;
 
 /// Writes whole lines. After an error, it is called again with the same lines.
 pub(super) type Write = Box<dyn FnMut(&[u8]) -> io::Result<()> + Send>;

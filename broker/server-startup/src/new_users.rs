@@ -31,7 +31,7 @@ pub fn add(data_dir: &Path, changes: &[Change]) -> Result<()> {
         let mut file = File::options().append(true).create(true).mode(0o600).open(data_dir.join(FILE))?;
         file.write_all(lines.as_bytes())?;
         file.sync_all()?;
-        chronik_store_disk::wal::files::sync_dir(data_dir)
+        chronik_store_disk::directory::durable::sync_dir(data_dir)
     };
     write().with_context(|| format!("cannot write to {}", data_dir.display()))
 }

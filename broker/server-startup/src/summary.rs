@@ -11,7 +11,7 @@ use chronik_logic_data::metadata::config::overruled_settings;
 use chronik_logic_data::metadata::config::settings;
 use chronik_node_config::Config;
 use chronik_server_kafka::build_info;
-use chronik_store_disk::wal::filesystem::needs_space_to_overwrite;
+use chronik_store_disk::directory::filesystem::needs_space_to_overwrite;
 
 use super::open::Open;
 use super::wal_setup::WalSetup;

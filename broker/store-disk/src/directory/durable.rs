@@ -9,9 +9,20 @@ use chronik_logic_data::flow::pacing::Pressure;
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use rustix::io::Errno;
 
+use super::filesystem::overwrite_in_place;
 use crate::flow::Pacer;
-use crate::wal::files::{remove_if_exists, sync_dir};
-use crate::wal::filesystem::overwrite_in_place;
+
+/// Makes changes of a directory's entries durable.
+pub fn sync_dir(dir: &Path) -> io::Result<()> {
+    File::open(dir)?.sync_all()
+}
+
+pub(crate) fn remove_if_exists(path: &Path) -> io::Result<()> {
+    match std::fs::remove_file(path) {
+        Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed,
+    }
+}
 
 /// Creates a directory with its parents, unless it exists, and makes their names durable. Without that, a power failure may
 /// lose the directory, with all files that were flushed in it.

@@ -34,6 +34,7 @@ use chronik_logic_data::wal::format::{BLOCK, EntryKind};
 
 pub use self::recovery::{OpenError, Opened, RecoveredPartitions, ReplayMemory, damaged_runs, inspect, open};
 use crate::clock::SystemClock;
+use crate::directory::durable::sync_dir;
 use crate::handle::{Logs, PartitionHandle};
 use crate::partition::disk::live_settings::LiveSettings;
 use crate::partition::disk::{Disk, trash};
@@ -45,7 +46,6 @@ use crate::upkeep::cleaner::Cleaner;
 use crate::upkeep::scrub::Scrub;
 use crate::upkeep::segment_writer::SegmentWriter;
 use crate::upkeep::{bypass, kept, repair};
-use crate::wal::files::sync_dir;
 use crate::wal::{Entry, LoggedRun, WalClient};
 
 /// The maximum number of idempotent producers tracked per partition.

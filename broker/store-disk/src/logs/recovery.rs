@@ -15,6 +15,7 @@ use chronik_logic_data::store::replay::{Replay, Replayed, SegmentFiles};
 use chronik_logic_data::wal::recovery::{Checkpointed, Event, Recovered};
 use thiserror::Error;
 
+use crate::directory::durable;
 use crate::logs::PRODUCERS_MAX;
 use crate::segments::{Cursor, Segments, walk_part};
 use crate::upkeep::checkpoints;
@@ -58,8 +59,7 @@ pub struct ReplayMemory {
 /// Reads the checkpoint, and replays the write-ahead log from there.
 pub fn open(data_dir: &Path, options: WalOptions, memory: ReplayMemory) -> Result<Opened, OpenError> {
     // Make sure that the rename of the newest checkpoint is durable before anything relies on it.
-    wal::files::sync_dir(data_dir)
-        .map_err(|source| OpenError::Io { path: data_dir.to_path_buf(), source })?;
+    durable::sync_dir(data_dir).map_err(|source| OpenError::Io { path: data_dir.to_path_buf(), source })?;
     let (wal, partitions) =
         replay(data_dir, memory, |from, sink| wal::recover(options, from, sink), |wal| &wal.recovered)?;
     Ok(Opened { wal, partitions })

@@ -15,7 +15,7 @@ use super::append::{Append, Flushed, LastBlock};
 use super::chunk::bytes_in;
 use super::index::{self, Entry, Indexed};
 use super::{Chunk, Limits, Segment, Segments, indexed};
-use crate::wal::files::sync_dir;
+use crate::directory::durable::sync_dir;
 
 /// The state of the active file with the batches that are appended but not synced yet.
 pub(super) struct Unsynced {

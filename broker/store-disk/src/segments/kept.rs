@@ -18,7 +18,7 @@ use super::listed::{Loose, batch_files_in, create_loose_in, first_offset_of, is_
 use super::search::{Origin, Part};
 use super::{ROOTS, RemoveFile, Segments, file_name, files_of, named};
 use crate::directory::durable;
-use crate::wal::files::sync_dir;
+use crate::directory::durable::sync_dir;
 
 /// Separates the partition from the number in the name of a directory.
 const INFIX: &str = ".kept-";

@@ -11,7 +11,7 @@ use chronik_logic_data::store::checkpoint::SegmentState;
 use super::kept::LIST_FILE;
 use super::{Segments, file_name, files_of, named};
 use crate::directory::durable;
-use crate::wal::files::sync_dir;
+use crate::directory::durable::sync_dir;
 
 /// A file with batches that is no segment. A partition has such files only until its log is rebuilt or replaced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -25,12 +25,12 @@ use chronik_logic_data::flow::pacing::Pressure;
 use chronik_logic_data::simulated_bug;
 use chronik_logic_data::store::checkpoint::SegmentState;
 
+use crate::directory::durable::sync_dir;
 use crate::metrics::CleanerMetrics;
 use crate::partition::disk::Disk;
 use crate::partition::upkeep::{Cleanable, random_id};
 use crate::partition::{Partition, PartitionMap};
 use crate::segments::{Cursor, Limits, index, records_of, walk_part};
-use crate::wal::files::sync_dir;
 
 /// How long to wait before another attempt to compact a partition after an error.
 const RETRY_AFTER_ERROR: Duration = Duration::from_secs(600);

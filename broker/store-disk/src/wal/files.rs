@@ -13,7 +13,8 @@ use chronik_logic_data::wal::format::{BLOCK, FileHeader, round_up};
 
 use super::FlushMode;
 use super::buffer::AlignedBuf;
-use super::filesystem::overwrite_in_place;
+use crate::directory::durable::sync_dir;
+use crate::directory::filesystem::overwrite_in_place;
 use crate::flow::Pacer;
 
 /// The most zeros in one write.
@@ -40,18 +41,6 @@ pub fn list(dir: &Path) -> io::Result<Vec<(u32, u64)>> {
     }
     found.sort_unstable();
     Ok(found)
-}
-
-/// Makes changes of a directory's entries durable.
-pub fn sync_dir(dir: &Path) -> io::Result<()> {
-    File::open(dir)?.sync_all()
-}
-
-pub(crate) fn remove_if_exists(path: &Path) -> io::Result<()> {
-    match std::fs::remove_file(path) {
-        Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(()),
-        removed => removed,
-    }
 }
 
 pub(crate) fn is_disk_full(e: &io::Error) -> bool {

@@ -12,8 +12,9 @@ use chronik_logic_data::wal::format::{BLOCK, FileHeader};
 use chronik_logic_data::wal::headers::HeaderBackups;
 
 use super::buffer::AlignedBuf;
-use super::filesystem::overwrite_in_place;
 use super::{FlushMode, files};
+use crate::directory::durable;
+use crate::directory::filesystem::overwrite_in_place;
 
 const FILE_NAME: &str = "headers";
 
@@ -71,8 +72,8 @@ pub fn replace_all(dir: &Path, backups: &HeaderBackups) -> io::Result<()> {
         Err(e) if files::is_disk_full(&e) => {
             warn_of_full_disk(dir, &e);
             // A backup that stayed would report its file as lost once that is removed.
-            files::remove_if_exists(&path)?;
-            files::sync_dir(dir)
+            durable::remove_if_exists(&path)?;
+            durable::sync_dir(dir)
         }
         result => result,
     }
@@ -92,7 +93,7 @@ fn write(dir: &Path, at: u64, blocks: &AlignedBuf) -> io::Result<()> {
     let created = OpenOptions::new().write(true).create(true).truncate(false).open(&path)?;
     if created.metadata()?.len() == 0 {
         overwrite_in_place(&created)?;
-        files::sync_dir(dir)?;
+        durable::sync_dir(dir)?;
     }
 
     let file = files::open_for_groups(&path, FlushMode::Fdatasync)?;

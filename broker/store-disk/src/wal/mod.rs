@@ -9,7 +9,6 @@ pub mod choice;
 pub mod committer;
 pub mod engine;
 pub mod files;
-pub mod filesystem;
 pub mod header_backups;
 pub mod inbox;
 mod media;
@@ -424,7 +423,7 @@ impl Wal {
             let path = files::path_of(&self.dir, slot);
             // An open file would keep the space that its replacement may need.
             lock(&self.shared.open_for_reading).remove(&slot);
-            match files::remove_if_exists(&path) {
+            match crate::directory::durable::remove_if_exists(&path) {
                 Err(e) => {
                     tracing::warn!(file = %path.display(), "cannot remove a WAL file that is damaged or too short, and will try again: {e}");
                 }

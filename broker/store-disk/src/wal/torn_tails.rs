@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use chronik_logic_data::wal::format::BLOCK;
 use chronik_logic_data::wal::torn_tail::TornTail;
 
-use super::files::{open_for_reading, read_aligned, remove_if_exists};
+use super::files::{open_for_reading, read_aligned};
 use crate::capacity::Capacity;
 use crate::directory::durable;
 
@@ -129,7 +129,7 @@ impl TailCopy {
         others.remove(&self.name);
         for name in others.iter().rev().skip(COPIES_MAX - 1) {
             for extension in [BYTES, DESCRIPTION] {
-                remove_if_exists(&self.dir.join(name).with_extension(extension))?;
+                durable::remove_if_exists(&self.dir.join(name).with_extension(extension))?;
             }
         }
 

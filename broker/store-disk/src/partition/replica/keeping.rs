@@ -6,9 +6,9 @@ use std::path::Path;
 
 use chronik_logic_data::log::Outline;
 
+use crate::directory::durable::sync_dir;
 use crate::partition::Partition;
 use crate::segments::{Loose, Part, remove_kept};
-use crate::wal::files::sync_dir;
 
 /// Keeps the files of a partition's replaced logs.
 #[derive(Clone, Copy)]

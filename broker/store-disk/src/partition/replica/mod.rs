@@ -39,7 +39,6 @@ pub use self::linked::{CopiedLog, Linked};
 pub(crate) use self::moved_away::Removal;
 pub use self::queues::ReplicaQueues;
 pub(crate) use self::rebuilding::{DamagedLog, Files, Rebuilding};
-pub(super) use self::set_aside::set_aside_damaged;
 pub(crate) use self::set_aside::write_set_aside;
 pub use self::set_aside::{SET_ASIDE_DIR, set_aside_pending};
 pub use self::takeover::Takeover;

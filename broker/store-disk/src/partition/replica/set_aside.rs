@@ -15,9 +15,10 @@ use chronik_logic_data::metadata::PartitionImage;
 use tokio::task::spawn_blocking;
 
 use super::Role;
+use crate::directory::durable::sync_dir;
 use crate::partition::Partition;
 use crate::partition::disk::free_space;
-use crate::wal::files::sync_dir;
+use crate::partition::tier::Uploader;
 
 /// The directory for these files, below the data directory. It has a directory for each time that records were set aside.
 pub const SET_ASIDE_DIR: &str = "set-aside";
@@ -210,12 +211,19 @@ fn dir_name(partition: &Partition, label: &str) -> String {
     format!("{topic:.TOPIC_CHARS_MAX$}-{number}-{}-{label}", partition.id.topic_id)
 }
 
-/// Keeps the file of the damaged segment with this offset, by a link if possible. Returns its new path; `None` if the file is
-/// missing. Blocks.
-pub(in crate::partition) fn set_aside_damaged(
-    partition: &Partition,
-    offset: Offset,
-) -> io::Result<Option<PathBuf>> {
+impl Uploader<'_> {
+    /// Keeps the damaged segment with this offset in `set-aside/`. Returns its path there; `None` if its file is missing.
+    ///
+    /// # Errors
+    /// When it cannot be kept, or is no longer damaged.
+    pub async fn set_aside_damaged(self, offset: Offset) -> io::Result<Option<PathBuf>> {
+        let partition = self.partition.arc();
+        spawn_blocking(move || keep_damaged(&partition, offset)).await?
+    }
+}
+
+/// Links the segment's file into `set-aside/`, or else copies it. Blocks.
+fn keep_damaged(partition: &Partition, offset: Offset) -> io::Result<Option<PathBuf>> {
     let (segment, source) = {
         let segments = &partition.on_disk().segments;
         let mut damaged = segments.damage().into_iter().map(|(segment, _)| segment);

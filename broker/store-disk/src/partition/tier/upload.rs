@@ -1,7 +1,5 @@
 //! The offsets, batches and state that a leader reads from its log for uploads.
 
-use std::io;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -12,7 +10,6 @@ use chronik_logic_data::log::{
 };
 
 use crate::partition::read::results::end_of_batches;
-use crate::partition::replica::set_aside_damaged;
 use crate::partition::{Partition, ReadError};
 use crate::segments::Damaged;
 
@@ -101,15 +98,6 @@ impl Uploader<'_> {
         let this = self.partition.arc();
         let damage = self.partition.disk.readers.run(move || Ok(this.on_disk().segments.damage())).await?;
         Ok(damage.into_iter().flat_map(|(_, parts)| parts).collect())
-    }
-
-    /// Keeps the damaged segment with this offset in `set-aside/`. Returns its path there; `None` if its file is missing.
-    ///
-    /// # Errors
-    /// When it cannot be kept, or is no longer damaged.
-    pub async fn set_aside_damaged(self, offset: Offset) -> io::Result<Option<PathBuf>> {
-        let this = self.partition.arc();
-        tokio::task::spawn_blocking(move || set_aside_damaged(&this, offset)).await?
     }
 
     /// The aborted transactions and the log's state, for the footer of an object with these offsets.

@@ -9,10 +9,10 @@ use chronik_logic_data::flow::pacing::Pressure;
 use chronik_logic_data::store::checkpoint::SegmentState;
 
 use super::check_running;
+use crate::directory::durable::sync_dir;
 use crate::partition::Partition;
 use crate::partition::disk::free_space;
 use crate::segments::{files_of, index};
-use crate::wal::files::sync_dir;
 
 /// How often writing checks whether the broker still runs.
 const CHECK_EVERY_BYTES: u64 = 4 << 20;
