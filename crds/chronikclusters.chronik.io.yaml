@@ -134,6 +134,11 @@ spec:
                     description: Create the PodDisruptionBudget. Without it, node drains evict brokers even if that makes partitions unavailable.
                     type: boolean
                 type: object
+              holdFeatureLevel:
+                description: |-
+                  Keeps the cluster's feature level, so that the brokers can go back to the previous release. Default: the level rises a day
+                  after all brokers were upgraded.
+                type: boolean
               image:
                 description: 'Broker image. Default: the operator''s default broker image.'
                 maxLength: 512
@@ -4384,7 +4389,7 @@ spec:
                     weight:
                       description: |-
                         The share of a disk at its limit that each topic with this profile gets, relative to the other busy topics. By default
-                        40 for `low`, 20 for `medium`, 5 for `ultra`, and otherwise 10. Needs feature level 13.
+                        40 for `low`, 20 for `medium`, 5 for `ultra`, and otherwise 10.
                       format: int64
                       maximum: 1000.0
                       minimum: 1.0

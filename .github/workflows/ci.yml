@@ -34,6 +34,7 @@ jobs:
       LEVEL: ${{ inputs.level || 'push' }}
       # A test that skips itself has not passed.
       CHRONIK_E2E: required
+      CHRONIK_ADVISORIES: required
       CARGO_INCREMENTAL: "0"
     steps:
       - uses: actions/checkout@v6

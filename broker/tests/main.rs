@@ -29,6 +29,7 @@ mod quorum;
 mod quotas;
 mod reassignments;
 mod released;
+mod released_clusters;
 mod replication;
 mod runbook;
 mod sasl;

@@ -1,10 +1,10 @@
 //! Data directories of all released versions must open, with all their data.
 //!
-//! `released/VERSION.tar.zst` holds the directory of a broker that was killed. To add one, run the test below with the program
+//! `released/single/VERSION.tar.zst` holds the directory of a broker that was killed. To add one, run the test below with the program
 //! of that version:
 //!
 //! ```sh
-//! CHRONIK_RELEASED_PROGRAM=…/chronik CHRONIK_RELEASED_ARCHIVE=broker/tests/released/VERSION.tar.zst \
+//! CHRONIK_RELEASED_PROGRAM=…/chronik CHRONIK_RELEASED_ARCHIVE=broker/tests/released/single/VERSION.tar.zst \
 //!   cargo test -p chronik-broker --test program released::data_that_was_just_written_opens
 //! ```
 
@@ -15,6 +15,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use chronik_client::compression::Codec;
 use chronik_client::{Acks, BatchBuilder, Client, CommittedOffset, NewRecord, NewTopic, Producer};
+use chronik_logic_controller::FEATURE_NAME;
+use chronik_logic_data::feature_level::FLOOR_LEVEL;
 use chronik_rig::ports::free_ports;
 use chronik_rig::server::Server;
 
@@ -44,14 +46,9 @@ const PRODUCERS_KEPT_MS: i64 = 20 * 24 * 3_600_000;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn data_of_released_versions_opens() -> Result<()> {
-    let archives = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released");
-    let archives: Vec<_> = std::fs::read_dir(archives)?.collect::<Result<_, _>>()?;
-    ensure!(!archives.is_empty());
-    for archive in archives {
-        let archive = archive.path();
+    for archive in archives("single")? {
         let dir = tempfile::tempdir()?;
-        let file = zstd::Decoder::new(File::open(&archive)?)?;
-        tar::Archive::new(file).unpack(dir.path())?;
+        unpack(&archive, dir.path())?;
         let negative = !archive.ends_with(WITHOUT_NEGATIVE);
         check(dir.path(), negative).await.with_context(|| archive.display().to_string())?;
     }
@@ -61,17 +58,37 @@ async fn data_of_released_versions_opens() -> Result<()> {
 /// Writes the same data with the current program, which shows that the checks are right.
 #[tokio::test(flavor = "multi_thread")]
 async fn data_that_was_just_written_opens() -> Result<()> {
-    let program = std::env::var_os("CHRONIK_RELEASED_PROGRAM").map(PathBuf::from);
-    let program = program.unwrap_or_else(|| crate::common::PROGRAM.into());
     let dir = tempfile::tempdir()?;
-    write(&program, dir.path()).await?;
-    if let Some(archive) = std::env::var_os("CHRONIK_RELEASED_ARCHIVE") {
-        let file = zstd::Encoder::new(File::create(archive)?, 19)?.auto_finish();
-        let mut archive = tar::Builder::new(file);
-        archive.append_dir_all("data", dir.path().join("data"))?;
-        archive.finish()?;
-    }
+    write(&writing_program(), dir.path()).await?;
+    archive_if_asked(dir.path(), &["data"])?;
     check(dir.path(), true).await
+}
+
+/// The archives in one of the directories below `released`.
+pub fn archives(kind: &str) -> Result<Vec<PathBuf>> {
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released").join(kind);
+    let archives = std::fs::read_dir(dir)?.map(|entry| Ok(entry?.path())).collect::<Result<Vec<_>>>()?;
+    ensure!(!archives.is_empty());
+    Ok(archives)
+}
+
+pub fn unpack(archive: &Path, to: &Path) -> Result<()> {
+    Ok(tar::Archive::new(zstd::Decoder::new(File::open(archive)?)?).unpack(to)?)
+}
+
+/// The released program that is named in the environment, or else the current one.
+pub fn writing_program() -> PathBuf {
+    std::env::var_os("CHRONIK_RELEASED_PROGRAM").map_or_else(|| common::PROGRAM.into(), PathBuf::from)
+}
+
+/// Packs these directories below `root`, if the environment names an archive.
+pub fn archive_if_asked(root: &Path, dirs: &[&str]) -> Result<()> {
+    let Some(archive) = std::env::var_os("CHRONIK_RELEASED_ARCHIVE") else { return Ok(()) };
+    let mut archive = tar::Builder::new(zstd::Encoder::new(File::create(archive)?, 19)?.auto_finish());
+    for dir in dirs {
+        archive.append_dir_all(dir, root.join(dir))?;
+    }
+    Ok(archive.finish()?)
 }
 
 async fn start(program: &Path, dir: &Path, more: &str) -> Result<Server> {
@@ -182,6 +199,7 @@ async fn check(dir: &Path, negative: bool) -> Result<()> {
         let mut broker = start(program, dir, if others_join { &peer } else { "" }).await?;
         let _other = if others_join { Some(start(program, other.path(), &joining).await?) } else { None };
         let mut c = client(&broker).await?;
+        ensure!(c.feature_levels(FEATURE_NAME).await?.current >= FLOOR_LEVEL, "the cluster is not migrated");
         let records = read(&mut c, "codecs", 0).await?;
         ensure!(records.len() == 4 * CODECS.len(), "{} records", records.len());
         for (n, pair) in records.chunks(2).enumerate() {

@@ -152,6 +152,8 @@ onNodeLost: {}
 disruptionBudget:
   # -- Create a PodDisruptionBudget. Without it, node drains evict brokers even if that makes partitions unavailable.
   enabled: true
+# -- Keep the feature level after an upgrade, so that the brokers can go back to the previous release. Otherwise it rises after a day.
+holdFeatureLevel: false
 # -- Pause reconciliation: the operator only maintains the status, addresses, certificates and the disruption budget.
 paused: false
 # -- Request to restart brokers: `requestedAt` (a new time is a new request), `brokerIds`, `force`.

@@ -4,7 +4,7 @@
 //! and documents with those that the programs export. It also renders the templates, with Helm.
 
 mod metrics;
-mod templates;
+mod openshift;
 mod values;
 
 use std::path::{Path, PathBuf};
@@ -60,8 +60,8 @@ pub fn check(root: &Path, live: &Live) -> Result<()> {
     if live.broker.is_none() && live.operator.is_none() {
         let helm = HELM.program(root)?;
         for chart in CHARTS {
-            let found = templates::check(root, &helm, chart)?;
-            wrong.extend(found.into_iter().map(|what| format!("charts/{chart}: {what}")));
+            let found = openshift::check(root, &helm, chart)?;
+            wrong.extend(found.map(|what| format!("charts/{chart}: {what}")));
         }
     }
     for chart in CHARTS {

@@ -9,7 +9,7 @@ use chronik_rig::system::skip;
 use chronik_rig::workspace::succeed;
 
 use crate::programs;
-use crate::versions::{BROKER, FIRST, OPERATOR, PREVIOUS, extract, programs_of};
+use crate::versions::{BELOW_FLOOR, BROKER, OPERATOR, PREVIOUS, Program, extract, programs_of};
 
 /// The status by which the tests say that this machine cannot run them.
 const UNABLE: i32 = 3;
@@ -29,9 +29,6 @@ pub struct Args {
     /// The directory of the binaries; built by default
     #[arg(long, value_name = "DIR")]
     bin_dir: Option<PathBuf>,
-    /// The directory of chronik and chronik-operator of commit 512d7ad, for the scenario `upgrade`; built once by default
-    #[arg(long, value_name = "DIR")]
-    old_bin_dir: Option<PathBuf>,
 }
 
 impl Args {
@@ -63,11 +60,11 @@ pub fn run(root: &Path, args: &Args) -> Result<()> {
     run.arg("--out").arg(dir.join("out"));
     let old = dir.join("old");
     run.arg("--old").arg(&old);
-    if args.runs("upgrade") {
-        prepare_old(root, FIRST, args.old_bin_dir.as_deref(), &old.join("first"))?;
+    if args.runs("upgrade") || args.runs("release") {
+        prepare_old(root, PREVIOUS, &[BROKER, OPERATOR], &old.join("previous"))?;
     }
     if args.runs("release") {
-        prepare_old(root, PREVIOUS, None, &old.join("previous"))?;
+        prepare_old(root, BELOW_FLOOR, &[BROKER], &old.join("below-floor"))?;
         prepare_release(root, &binaries, &old.join("dist"))?;
     }
     if args.runs("restore") {
@@ -91,17 +88,15 @@ fn prepare_release(root: &Path, binaries: &Path, to: &Path) -> Result<()> {
     succeed(release.current_dir(root).arg("release").arg(to).arg("--bin-dir").arg(binaries))
 }
 
-/// Writes the charts and images of an older commit. Its programs are built unless they are in `bin_dir`.
-fn prepare_old(root: &Path, commit: &str, bin_dir: Option<&Path>, to: &Path) -> Result<()> {
+/// Writes the charts of an older commit, and the images of these programs.
+fn prepare_old(root: &Path, commit: &str, programs: &[Program], to: &Path) -> Result<()> {
     extract(root, commit, "charts", to).with_context(|| format!("cannot read commit {commit}; fetch it"))?;
-    let binaries = match bin_dir {
-        Some(dir) => std::path::absolute(dir)?,
-        None => programs_of(root, commit, &[BROKER, OPERATOR])
-            .with_context(|| format!("cannot build commit {commit}"))?,
-    };
+    let binaries =
+        programs_of(root, commit, programs).with_context(|| format!("cannot build commit {commit}"))?;
     let mut images = Command::new(std::env::current_exe()?);
     images.current_dir(root).arg("images").arg(to.join("images")).arg("--bin-dir").arg(binaries);
-    succeed(images.args(["--only", "broker", "--only", "operator"]))
+    let names = programs.iter().map(|(package, _)| package.trim_start_matches("chronik-"));
+    succeed(images.args(names.flat_map(|name| ["--only", name])))
 }
 
 /// Why the tests cannot run here.

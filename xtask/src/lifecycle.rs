@@ -5,11 +5,14 @@ use std::path::Path;
 use anyhow::{Context, Result};
 
 use crate::failover::Args;
-use crate::versions::{BROKER, FIRST, PREVIOUS, programs_of};
+use crate::versions::{BELOW_FLOOR, BROKER, FIRST, PREVIOUS, programs_of};
 
-/// The part of the test that needs an older version, the option for its program, and its commit.
-const OLDER: [(&str, &str, &str); 2] =
-    [("upgrade", "--previous", PREVIOUS), ("upgrade-single", "--single", FIRST)];
+/// The parts of the test that need an older version, the option for its program, and its commit.
+const OLDER: [(&[&str], &str, &str); 3] = [
+    (&["upgrade", "upgrade-below-floor"], "--previous", PREVIOUS),
+    (&["upgrade-below-floor"], "--below-floor", BELOW_FLOOR),
+    (&["upgrade-single"], "--single", FIRST),
+];
 
 /// Runs the test.
 ///
@@ -17,8 +20,10 @@ const OLDER: [(&str, &str, &str); 2] =
 /// If a version cannot be built, or the test fails.
 pub fn run(root: &Path, args: &Args) -> Result<()> {
     let mut options = Vec::new();
-    for (part, option, commit) in OLDER {
-        let is_run = !args.has("--help") && !args.has("-h") && (!args.has("--part") || args.names(part));
+    for (parts, option, commit) in OLDER {
+        let is_run = !args.has("--help")
+            && !args.has("-h")
+            && (!args.has("--part") || parts.iter().any(|part| args.names(part)));
         if is_run && !args.has(option) {
             let failed =
                 || format!("cannot build commit {commit}; fetch it, or name its program with {option}");

@@ -134,8 +134,8 @@ fn run(task: &Task) -> Result<()> {
         Task::Quickstart(args) => quickstart::run(&root, args),
         Task::Bench(args) => bench::run(&root, args),
         Task::Figures(args) => {
-            let build = &|| versions::last_release(&root);
-            figures::run(&root, args, &figures::Previous { commit: versions::LAST_RELEASE, build })
+            let build = &|| versions::previous_release(&root);
+            figures::run(&root, args, &figures::Previous { commit: versions::PREVIOUS, build })
         }
         Task::Clients(args) => clients::run(&root, args),
         Task::Compare(args) => compare::run(&root, args),

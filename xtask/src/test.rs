@@ -95,8 +95,12 @@ pub fn run(root: &Path, args: &Args) -> Result<()> {
 
 fn table(outcomes: &[Outcome]) -> String {
     let mut table = format!("{:<13} {:>6}  {:>9}\n", "step", "time", "processor");
-    for Outcome { step, time, processor_time, error } in outcomes {
-        let result = if error.is_some() { "FAILED" } else { "passed" };
+    for Outcome { step, time, processor_time, skipped, error } in outcomes {
+        let result = match (error, skipped) {
+            (Some(_), _) => "FAILED".to_string(),
+            (None, Some(what)) => format!("passed, but SKIPPED {what}"),
+            (None, None) => "passed".to_string(),
+        };
         table += &format!(
             "{:<13} {:>4.0} s  {:>7.0} s  {result}\n",
             step.name,

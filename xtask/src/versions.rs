@@ -8,10 +8,10 @@ use chronik_rig::workspace::{profile_dir_name, succeed};
 
 /// The last version whose clusters have a single broker.
 pub const FIRST: &str = "512d7ad";
-/// The last build of version 0.1.0, with feature level 12.
-pub const PREVIOUS: &str = "5e788457";
-/// Version 0.2.0, beside which the figures are measured.
-pub const LAST_RELEASE: &str = "e64b6da4";
+/// Version 0.2.0, whose clusters are below the floor of feature levels.
+pub const BELOW_FLOOR: &str = "e64b6da4";
+/// Version 0.3.0, from which clusters are upgraded broker by broker, and beside which the figures are measured.
+pub const PREVIOUS: &str = "aacb866d";
 
 /// The package and the name of a program.
 pub type Program = (&'static str, &'static str);
@@ -20,8 +20,10 @@ pub const OPERATOR: Program = ("chronik-operator", "chronik-operator");
 
 /// Builds what the tests would otherwise build when they begin.
 pub fn build_all(root: &Path) -> Result<()> {
-    for commit in [FIRST, PREVIOUS] {
-        programs_of(root, commit, &[BROKER, OPERATOR])
+    let programs: [(&str, &[Program]); 3] =
+        [(FIRST, &[BROKER]), (BELOW_FLOOR, &[BROKER]), (PREVIOUS, &[BROKER, OPERATOR])];
+    for (commit, programs) in programs {
+        programs_of(root, commit, programs)
             .with_context(|| format!("cannot build commit {commit}; fetch it"))?;
     }
     Ok(())
@@ -34,10 +36,10 @@ pub fn programs_of(root: &Path, commit: &str, programs: &[Program]) -> Result<Pa
     build_once(root, commit, programs, "dev")
 }
 
-/// The broker of [`LAST_RELEASE`], as it is in the images.
-pub fn last_release(root: &Path) -> Result<PathBuf> {
-    let dir = build_once(root, LAST_RELEASE, &[BROKER], "dist");
-    Ok(dir.with_context(|| format!("cannot build commit {LAST_RELEASE}; fetch it"))?.join(BROKER.1))
+/// The broker of [`PREVIOUS`], as it is in the images.
+pub fn previous_release(root: &Path) -> Result<PathBuf> {
+    let dir = build_once(root, PREVIOUS, &[BROKER], "dist");
+    Ok(dir.with_context(|| format!("cannot build commit {PREVIOUS}; fetch it"))?.join(BROKER.1))
 }
 
 fn build_once(root: &Path, commit: &str, programs: &[Program], profile: &str) -> Result<PathBuf> {

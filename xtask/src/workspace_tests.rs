@@ -15,7 +15,7 @@ const FAMILIES: [&[&str]; 10] = [
     &["node"],
     &["task"],
     &["server"],
-    &["core", "operator"],
+    &["operator"],
     &["broker"],
     &["sim"],
 ];
@@ -23,8 +23,7 @@ const FAMILIES: [&[&str]; 10] = [
 const CHAIN_MAX: usize = 11;
 /// These do no I/O.
 const PURE: [&str; 4] = ["base-protocol", "logic-data", "logic-controller", "logic-coordinators"];
-const WITHOUT_TESTS: [&str; 4] =
-    ["chronik-base-clock", "chronik-base-net", "chronik-base-tls", "chronik-core"];
+const WITHOUT_TESTS: [&str; 3] = ["chronik-base-clock", "chronik-base-net", "chronik-base-tls"];
 /// Members that `cargo test` builds, but that are no part of the product.
 const FOR_TESTS: [&str; 2] = ["chronik-deps", "chronik-faultfs"];
 

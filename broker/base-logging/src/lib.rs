@@ -12,7 +12,6 @@
 #![cfg_attr(not(test), warn(clippy::needless_for_each))]
 
 mod limit;
-mod names;
 mod repeats;
 mod targets;
 
@@ -22,9 +21,8 @@ use std::sync::{LazyLock, Mutex, MutexGuard};
 use chronik_base_protocol::config_op::{AlterOp, ConfigOp};
 use chronik_base_threads::lock;
 pub use limit::LineLimit;
-use names::{NameFilter, NameWriter};
 use repeats::Repeats;
-use targets::targets_of;
+use targets::{LOGGER_MODULES, target_of};
 use thiserror::Error;
 use tracing::level_filters::{LevelFilter, STATIC_MAX_LEVEL};
 use tracing_subscriber::filter::{ParseError, Targets};
@@ -38,24 +36,6 @@ pub const ROOT: &str = "root";
 /// The filter used if `CHRONIK_LOG` is not set. openraft reports every attempt to reach a broker that is away as an error.
 /// What matters of it is an error of the quorum, which the broker reports itself.
 const DEFAULT: &str = "info,openraft=off";
-
-/// The modules that are listed as loggers, whether or not they have a level of their own.
-const MODULES: [&str; 14] = [
-    "chronik_broker",
-    "chronik_broker::admin",
-    "chronik_broker::api",
-    "chronik_broker::config",
-    "chronik_broker::coordinator",
-    "chronik_broker::group",
-    "chronik_broker::net",
-    "chronik_broker::placement",
-    "chronik_broker::quorum",
-    "chronik_broker::run",
-    "chronik_broker::storage",
-    "chronik_broker::storage::wal",
-    "chronik_broker::txn",
-    "openraft",
-];
 
 /// Kafka's log levels, and the corresponding ones here.
 const LEVELS: [(&str, LevelFilter); 6] = [
@@ -94,7 +74,8 @@ pub fn start(filter: Option<&str>) -> Result<(), ParseError> {
     let targets: Targets = filter.unwrap_or(DEFAULT).parse()?;
     let terminal = std::io::IsTerminal::is_terminal(&std::io::stderr());
     let colours = terminal && !forbids_colours(std::env::var_os("NO_COLOR"));
-    let lines = fmt::layer().with_writer(NameWriter::new(Repeats::default())).with_ansi(colours);
+    let repeats = Repeats::default();
+    let lines = fmt::layer().with_writer(move || repeats.clone()).with_ansi(colours);
     // Its messages about lines that cannot be written go to standard error as well, and panic if that is closed.
     let lines = lines.log_internal_errors(false);
     let (filter, handle) = reload::Layer::new(State::of(&targets).filter());
@@ -115,7 +96,7 @@ struct State {
     root: LevelFilter,
     /// Loggers with a level of their own.
     own: BTreeMap<String, LevelFilter>,
-    handle: Option<reload::Handle<NameFilter, Registry>>,
+    handle: Option<reload::Handle<Targets, Registry>>,
 }
 
 impl Loggers {
@@ -127,7 +108,7 @@ impl Loggers {
         lock(&self.0)
     }
 
-    fn attach(&self, targets: &Targets, handle: reload::Handle<NameFilter, Registry>) {
+    fn attach(&self, targets: &Targets, handle: reload::Handle<Targets, Registry>) {
         *self.state() = State { handle: Some(handle), ..State::of(targets) };
     }
 
@@ -189,7 +170,7 @@ impl State {
 
     fn names(&self) -> BTreeSet<&str> {
         let own = self.own.keys().map(String::as_str);
-        MODULES.into_iter().chain([ROOT]).chain(own).collect()
+        LOGGER_MODULES.into_iter().map(|(logger, _)| logger).chain([ROOT]).chain(own).collect()
     }
 
     /// A module without a level of its own has that of its nearest parent with one.
@@ -226,13 +207,9 @@ impl State {
         }
     }
 
-    fn filter(&self) -> NameFilter {
-        let own = self.own.iter().map(|(name, level)| (name.clone(), *level));
-        // Filters may also use shorter names than the lines.
-        let moved = own
-            .clone()
-            .flat_map(|(name, level)| targets_of(&name).into_iter().map(move |target| (target, level)));
-        NameFilter(Targets::new().with_default(self.root).with_targets(moved).with_targets(own))
+    fn filter(&self) -> Targets {
+        let own = self.own.iter().map(|(name, level)| (target_of(name), *level));
+        Targets::new().with_default(self.root).with_targets(own)
     }
 
     fn apply(&self) {
@@ -300,16 +277,12 @@ mod tests {
         }
     }
 
-    /// [`MODULES`] is maintained by hand.
+    /// [`LOGGER_MODULES`] is maintained by hand.
     #[test]
     fn every_listed_module_exists() {
         let crates = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-        for target in MODULES.into_iter().flat_map(targets_of) {
-            let aliases = names::ALIASES.into_iter().filter(|(_, name)| target.starts_with(name));
-            // Some names in filters only stand for their children.
-            let Some((parent, name)) = aliases.max_by_key(|(_, name)| name.len()) else { continue };
-            let module = target.replacen(name, parent, 1);
-            let (name, module) = module.split_once("::").unwrap_or((&module, ""));
+        for (_, module) in LOGGER_MODULES.into_iter().filter(|(_, module)| module.starts_with("chronik_")) {
+            let (name, module) = module.split_once("::").unwrap_or((module, ""));
             let dir = crates.join(name.trim_start_matches("chronik_").replace('_', "-"));
             let path = dir.join("src").join(module.replace("::", "/"));
             assert!(path.is_dir() || path.with_extension("rs").is_file(), "{}", path.display());
@@ -319,9 +292,9 @@ mod tests {
     #[test]
     fn names_below_chronik_broker_select_the_modules_of_all_crates() {
         let settings =
-            "error,chronik_broker=warn,chronik_broker::storage::wal=debug,chronik_broker::api::produce=debug";
+            "error,chronik_broker=warn,chronik_broker::storage::wal=debug,chronik_broker::api::data=debug";
         let filter = State::of(
-            &format!("{settings},chronik_server::net=info,chronik_broker::storage::scrub=info")
+            &format!("{settings},chronik_broker::net=info,chronik_store_disk::upkeep::scrub=info")
                 .parse()
                 .unwrap(),
         )
@@ -346,14 +319,6 @@ mod tests {
     }
 
     #[test]
-    fn names_below_chronik_server_select_the_modules_that_have_left_it() {
-        assert_eq!(targets_of("chronik_server::run"), ["chronik_runtime::run"]);
-        assert_eq!(targets_of("chronik_server::quorum::store"), ["chronik_quorum::store"]);
-        assert_eq!(targets_of("chronik_server::controller"), ["chronik_quorum::controller"]);
-        assert!(targets_of("chronik_server").contains(&"chronik_peer".to_string()));
-    }
-
-    #[test]
     fn changes_take_effect_immediately() {
         use std::sync::atomic::{AtomicUsize, Ordering};
         static SEEN: AtomicUsize = AtomicUsize::new(0);
@@ -365,7 +330,7 @@ mod tests {
         }
         let targets: Targets = "error".parse().unwrap();
         let loggers = Loggers::new(&targets);
-        let (filter, handle) = reload::Layer::new(NameFilter(targets.clone()));
+        let (filter, handle) = reload::Layer::new(targets.clone());
         loggers.attach(&targets, handle);
         let subscriber = tracing_subscriber::registry().with(filter).with(Count);
         tracing::subscriber::with_default(subscriber, || {

@@ -1,75 +1,32 @@
-//! Translates the short names in log filters into the [names in log lines](crate::names) that they stand for.
+//! Translates the names of loggers into the modules that they stand for.
 //!
-//! Users name modules below `chronik_broker` or `chronik_server`, whichever name their lines begin with.
+//! Log lines begin with the real name of their module, which changes when code moves. The loggers below `chronik_broker` are
+//! what users write in filters, so their names stay.
 
-/// The names that lines begin with, except `chronik_storage`, and their modules that filters name.
-const CRATES: [(&str, &str); 9] = [
-    ("chronik_background", "balance link placement tier"),
-    ("chronik_common", "audit control health logging metrics"),
-    ("chronik_config", "sasl"),
-    ("chronik_coordination", "coordinator group share txn"),
-    ("chronik_peer", ""),
-    ("chronik_quorum", "controller"),
-    ("chronik_replication", ""),
-    ("chronik_runtime", "admin run"),
-    ("chronik_server", "api broker monitoring net"),
+/// Each logger, and the beginning of the names of its modules. Children come after their parents.
+pub(super) const LOGGER_MODULES: [(&str, &str); 14] = [
+    ("chronik_broker", "chronik"),
+    ("chronik_broker::admin", "chronik_server_admin"),
+    ("chronik_broker::api", "chronik_server_kafka::api"),
+    ("chronik_broker::config", "chronik_node_config"),
+    ("chronik_broker::coordinator", "chronik_cluster_coordinators::coordinator"),
+    ("chronik_broker::group", "chronik_cluster_coordinators::group"),
+    ("chronik_broker::net", "chronik_server_kafka::net"),
+    ("chronik_broker::placement", "chronik_server_startup::placement"),
+    ("chronik_broker::quorum", "chronik_cluster_quorum"),
+    ("chronik_broker::run", "chronik_server_startup"),
+    ("chronik_broker::storage", "chronik_store_disk"),
+    ("chronik_broker::storage::wal", "chronik_store_disk::wal"),
+    ("chronik_broker::txn", "chronik_cluster_coordinators::txn"),
+    ("openraft", "openraft"),
 ];
 
-/// The folders of the modules that filters name directly below `chronik_broker::storage`.
-const STORAGE_FOLDERS: [(&str, &str); 6] = [
-    ("::directory", "durable identity starts"),
-    ("::partition", "disk read replica tier"),
-    ("::partition::disk", "admission free_space profiles trash"),
-    ("::threads", "priority"),
-    ("::upkeep", "checkpoints cleaner repair scrub segment_writer"),
-    ("::upkeep::segment_writer", "writing"),
-];
-
-/// The folders of the handlers, which filters name directly below `chronik_broker::api`.
-const API_FOLDERS: [&str; 6] = ["", "::admin", "::data", "::groups", "::security", "::transactions"];
-
-/// The modules that a name in a filter stands for, beside the module with that very name.
-pub(super) fn targets_of(name: &str) -> Vec<String> {
-    let crates = CRATES.iter().map(|(name, _)| name.to_string());
-    let Some((program, path)) = name.split_once("::") else {
-        return match name {
-            "chronik_broker" => crates.chain(["chronik_storage".to_string()]).collect(),
-            "chronik_server" => crates.collect(),
-            _ => Vec::new(),
-        };
+/// The modules that a name in a filter selects. A name that is no logger, and not below one, is the name of a module itself.
+pub(super) fn target_of(name: &str) -> String {
+    let below = |(logger, module): &(&str, &str)| {
+        let rest = name.strip_prefix(logger)?;
+        // `chronik` is only the beginning of the names of all crates, and has no modules.
+        (rest.is_empty() || rest.starts_with("::") && *module != "chronik").then(|| format!("{module}{rest}"))
     };
-
-    let (module, rest) = split_first(path);
-    match (program, module) {
-        ("chronik_broker", "storage") => vec![in_storage(rest)],
-        ("chronik_broker", "clock") => vec![format!("chronik_storage::{path}")],
-        ("chronik_broker", "api") if !rest.is_empty() => {
-            API_FOLDERS.map(|folder| format!("chronik_server::api{folder}{rest}")).into()
-        }
-        ("chronik_broker" | "chronik_server", _) => match owner_of(&CRATES, module) {
-            Some(owner) => vec![format!("{owner}::{path}")],
-            // Lines begin with the name of this module.
-            None => {
-                crates.filter(|name| *name == format!("chronik_{module}")).map(|name| name + rest).collect()
-            }
-        },
-        _ => Vec::new(),
-    }
-}
-
-/// `path` is empty, or begins with `::`.
-fn in_storage(path: &str) -> String {
-    let (module, _) = split_first(path.trim_start_matches("::"));
-    let folder = owner_of(&STORAGE_FOLDERS, module).unwrap_or_default();
-    format!("chronik_storage{folder}{path}")
-}
-
-/// Splits `a::b::c` into `a` and `::b::c`.
-fn split_first(path: &str) -> (&str, &str) {
-    path.split_at(path.find("::").unwrap_or(path.len()))
-}
-
-fn owner_of(table: &[(&'static str, &str)], module: &str) -> Option<&'static str> {
-    let row = table.iter().find(|(_, modules)| modules.split_whitespace().any(|listed| listed == module));
-    row.map(|(owner, _)| *owner)
+    LOGGER_MODULES.iter().rev().find_map(below).unwrap_or_else(|| name.to_string())
 }

@@ -12,9 +12,6 @@ use std::time::{Duration, Instant};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::{AbortHandle, JoinSet};
 
-/// The name in log lines and filters, also in those of the operator.
-const LOG_NAME: &str = "chronik_service::listener";
-
 /// The pause after a failed accept, for example when the system has no free file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 const WARN_EVERY: Duration = Duration::from_secs(60);
@@ -57,7 +54,7 @@ pub async fn accept<Serving: Future<Output = ()> + Send + 'static>(
         let (stream, from) = match listener.accept().await {
             Ok(accepted) => accepted,
             Err(e) => {
-                tracing::warn!(target: LOG_NAME, "{name} cannot accept a connection: {e}");
+                tracing::warn!("{name} cannot accept a connection: {e}");
                 tokio::time::sleep(ACCEPT_PAUSE).await;
                 continue;
             }
@@ -70,7 +67,7 @@ pub async fn accept<Serving: Future<Output = ()> + Send + 'static>(
         if tasks.len() >= max {
             if warned_at.is_none_or(|at| at.elapsed() >= WARN_EVERY) {
                 warned_at = Some(Instant::now());
-                tracing::warn!(target: LOG_NAME,
+                tracing::warn!(
                     "{name} is at its limit of {max} connections, and closes an older connection for each new one"
                 );
             }

@@ -93,14 +93,13 @@ fn decode_accepted(row: &Row, version: i16, body: &[u8], cost: Cost) -> usize {
 
 #[test]
 fn every_shape_has_a_decoder_and_every_decoder_a_shape() {
-    // The decoder has no StreamsGroupTopologyDescriptionUpdate and no UnregisterController.
     let without_decoder: Vec<i16> = REQUESTS
         .iter()
         .flatten()
         .map(|request| request.api_key)
         .filter(|key| rows().iter().all(|row| row.api_key != *key))
         .collect();
-    assert_eq!(without_decoder, [93, 94]);
+    assert!(without_decoder.is_empty(), "{without_decoder:?}");
     each_version(|row, version| {
         let request = guard::request(row.api_key).unwrap();
         assert!(request.versions.contain(version), "{} v{version}", request.name);

@@ -12,9 +12,6 @@ use std::time::Duration;
 
 use tokio::runtime::Runtime;
 
-/// The name in log lines and filters, also in those of the operator.
-const LOG_NAME: &str = "chronik_service::panic";
-
 /// How long the report may take. Standard error may be a pipe that nobody reads.
 const REPORT_LIMIT: Duration = Duration::from_secs(5);
 
@@ -43,7 +40,7 @@ pub fn exit_on_panic(program: &'static str) {
         });
         print_backtrace(info);
         let why = describe(info);
-        tracing::error!(target: LOG_NAME, "stopping because {why}");
+        tracing::error!("stopping because {why}");
         // The lock is kept, so that this line is the last.
         let mut stderr = std::io::stderr().lock();
         let _ = writeln!(stderr, "{program}: {why}");

@@ -93,7 +93,7 @@ supported! {
     ShareGroupDescribeRequest => 1..=1,
     ShareAcknowledgeRequest => 1..=1,
     streams::DescribeRequest => 0..=1,
-    DescribeShareGroupOffsetsRequest => 0..=0,
+    DescribeShareGroupOffsetsRequest => 0..=1,
     AlterShareGroupOffsetsRequest => 0..=0,
     OffsetFetchRequest => 8..=9,
     OffsetCommitRequest => 8..=9,
@@ -118,7 +118,7 @@ supported! {
     RemoveRaftVoterRequest => 0..=0,
 }
 
-pub(super) fn encode(message: &impl Encodable, frame: &mut BytesMut, version: i16) -> Result<(), String> {
+fn encode(message: &impl Encodable, frame: &mut BytesMut, version: i16) -> Result<(), String> {
     message.encode(frame, version).map_err(|error| error.to_string())
 }
 
@@ -214,7 +214,7 @@ impl Connection {
         self.offered_by_key(api as i16)
     }
 
-    pub(super) fn offered_by_key(&self, api_key: i16) -> Option<VersionRange> {
+    fn offered_by_key(&self, api_key: i16) -> Option<VersionRange> {
         self.offered.iter().find(|(key, _)| *key == api_key).map(|(_, versions)| *versions)
     }
 
@@ -251,12 +251,11 @@ impl Connection {
         admit: impl FnOnce(usize) -> A,
     ) -> Result<(R::Response, A::Output), ClientError> {
         self.authenticate_if_due().await?;
-        let (api, frame, version) =
-            self.frame::<R>(versions, |frame, version| encode(request, frame, version))?;
+        let (api, frame, version) = self.frame(versions, request)?;
         let length = self.begin_exchange(&frame, api).await?;
         let admitted = admit(length).await;
         let response = self.finish_exchange(length, api, self.timeout).await?;
-        Ok((self.decode_with::<R, _>(response, api, version, decode::<R>)?, admitted))
+        Ok((self.decode::<R>(response, api, version)?, admitted))
     }
 
     async fn call_now<R: Request>(
@@ -264,39 +263,17 @@ impl Connection {
         versions: VersionRange,
         request: &R,
     ) -> Result<R::Response, ClientError> {
-        let frame = self.frame::<R>(versions, |frame, version| encode(request, frame, version))?;
-        self.exchange_with::<R, _>(frame, decode::<R>).await
-    }
-
-    /// For a version that the codec lacks: `write` appends the request's body, and `read` gets a checked response.
-    pub(super) async fn call_newer<R: Request, T>(
-        &mut self,
-        version: i16,
-        write: impl FnOnce(&mut BytesMut) -> Result<(), String>,
-        read: fn(&mut Bytes) -> Option<T>,
-    ) -> Result<T, ClientError> {
-        self.authenticate_if_due().await?;
-        let frame = self.frame::<R>(VersionRange { min: version, max: version }, |frame, _| write(frame))?;
-        self.exchange_with::<R, T>(frame, |body, _| read(body).ok_or_else(|| "cannot be decoded".to_owned()))
-            .await
-    }
-
-    async fn exchange_with<R: Request, T>(
-        &mut self,
-        (api, frame, version): (&'static str, Bytes, i16),
-        decode: impl FnOnce(&mut Bytes, i16) -> Result<T, String>,
-    ) -> Result<T, ClientError> {
+        let (api, frame, version) = self.frame(versions, request)?;
         let response = self.exchange(&frame, api).await?;
-        self.decode_with::<R, T>(response, api, version, decode)
+        self.decode::<R>(response, api, version)
     }
 
-    fn decode_with<R: Request, T>(
+    fn decode<R: Request>(
         &mut self,
         response: Bytes,
         api: &str,
         version: i16,
-        decode: impl FnOnce(&mut Bytes, i16) -> Result<T, String>,
-    ) -> Result<T, ClientError> {
+    ) -> Result<R::Response, ClientError> {
         let mut body = self.without_header(response, R::Response::header_version(version))?;
         let malformed = |what: String| ClientError::Malformed {
             address: self.address.clone(),
@@ -304,7 +281,7 @@ impl Connection {
         };
         // The codec would reserve memory for as many elements as the server claims.
         guard::check_response(R::KEY, version, &body).map_err(|error| malformed(error.to_string()))?;
-        decode(&mut body, version).map_err(malformed)
+        decode::<R>(&mut body, version).map_err(malformed)
     }
 
     /// Sends `request` without waiting for a response, for Produce requests with `acks=0`.
@@ -313,8 +290,7 @@ impl Connection {
     /// [`ClientError`]. Success does not mean that the server has received the request.
     pub async fn send<R: RequestVersion>(&mut self, request: &R) -> Result<(), ClientError> {
         self.authenticate_if_due().await?;
-        let (_, frame, _) =
-            self.frame::<R>(R::SUPPORTED, |frame, version| encode(request, frame, version))?;
+        let (_, frame, _) = self.frame(R::SUPPORTED, request)?;
         let result = write(&mut self.stream, &frame).await;
         self.last_call = Instant::now();
         result.map_err(|source| self.io(source))
@@ -323,7 +299,7 @@ impl Connection {
     fn frame<R: Request>(
         &mut self,
         versions: VersionRange,
-        write_body: impl FnOnce(&mut BytesMut, i16) -> Result<(), String>,
+        request: &R,
     ) -> Result<(&'static str, Bytes, i16), ClientError> {
         let bad = |what: String| ClientError::Request { api: format!("API {}", R::KEY), what };
         let api = guard::request(R::KEY).map_err(|_| bad("unknown API".into()))?.name;
@@ -344,7 +320,7 @@ impl Connection {
         let mut frame = BytesMut::new();
         frame.put_i32(0);
         encode(&header, &mut frame, R::header_version(version))
-            .and_then(|()| write_body(&mut frame, version))
+            .and_then(|()| encode(request, &mut frame, version))
             .map_err(bad)?;
         let length = i32::try_from(frame.len() - 4).map_err(|_| bad("more than 2 GiB".into()))?;
         frame[..4].copy_from_slice(&length.to_be_bytes());

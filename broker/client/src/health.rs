@@ -29,7 +29,7 @@ fn report_in(response: &DescribeClusterResponse) -> Option<ConditionReport> {
 }
 
 impl Client {
-    /// What each of the `members` says of itself. All are asked at the same time, once. Brokers of Kafka and of older versions
+    /// What each of the `members` says of itself. All are asked at the same time, once. Brokers of Kafka
     /// answer without a condition, and so do all to a client that may not describe the cluster.
     pub async fn broker_facts(&mut self, members: &Members) -> Vec<BrokerFacts> {
         // In a container, the first server may be out of reach at the address that it advertises.
@@ -67,7 +67,7 @@ impl Client {
         facts.collect()
     }
 
-    /// How many voters the metadata quorum has, and should have. `None` from brokers of Kafka and of older versions, and for a
+    /// How many voters the metadata quorum has, and should have. `None` from brokers of Kafka, and for a
     /// client that may not describe the cluster.
     ///
     /// # Errors

@@ -7,6 +7,7 @@
 //! header keys. A client waits only for coordinators, unless it is [told to survive restarts](Client::set_retry_limit).
 //!
 //! All that this crate exports is stable, also the types that are defined in other crates. Programs need none of those.
+//! The requests for [`Connection::call`] are those of the re-exported [`kafka_protocol`], whose version may change in a release.
 
 // For readable functions: see CONTRIBUTING.md.
 #![cfg_attr(not(test), warn(clippy::too_many_lines, clippy::fn_params_excessive_bools, clippy::match_bool))]
@@ -68,6 +69,7 @@ pub use connection::{Connection, RequestVersion};
 pub use error::{ClientError, Refusal, error_name};
 pub use fetch_many::{FetchOffset, FetchOptions};
 pub use groups::{CommittedOffset, Group, GroupEpochs, GroupMember, ListedGroup, MemberProgress};
+pub use kafka_protocol;
 pub use kafka_protocol::error::ResponseError;
 pub use plan::{Placed, Placement, Plan, Shortage};
 pub use quorum::{Members, Quorum, QuorumReplica};

@@ -1,6 +1,7 @@
 //! The members of a cluster: all brokers, also those that do not serve (KIP-1073), the metadata quorum (KIP-595, KIP-853), and
 //! the features that they agree on (KIP-584).
 
+use chronik_logic_data::health::FeatureLevels;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::describe_quorum_request::{PartitionData as RequestedPartition, TopicData};
 use kafka_protocol::messages::describe_quorum_response::{Node, ReplicaState};
@@ -132,18 +133,22 @@ impl Client {
         Ok(Quorum { leader: leader.0, committed: partition.high_watermark, replicas })
     }
 
-    /// The level that the cluster has for a feature; 0 if it does not have the feature.
+    /// The level that the cluster has for a feature, and the newest one that the responding broker supports.
     ///
     /// # Errors
     /// [`ClientError`], with Kafka's error name if the server rejects the request.
-    pub async fn feature_level(&mut self, feature: &str) -> Result<i16, ClientError> {
+    pub async fn feature_levels(&mut self, feature: &str) -> Result<FeatureLevels, ClientError> {
         let request = ApiVersionsRequest::default()
             .with_client_software_name(StrBytes::from_static_str("chronik"))
             .with_client_software_version(StrBytes::from_static_str(env!("CARGO_PKG_VERSION")));
         let response = self.call(Target::Any, &request, |r| r.error_code).await?;
         check(response.error_code, None, || "list the features".to_owned())?;
-        let found = response.finalized_features.iter().find(|known| &*known.name == feature);
-        Ok(found.map_or(0, |known| known.max_version_level))
+        let current = response.finalized_features.iter().find(|known| &*known.name == feature);
+        let supported = response.supported_features.iter().find(|known| &*known.name == feature);
+        Ok(FeatureLevels {
+            current: current.map_or(0, |known| known.max_version_level.unsigned_abs()),
+            supported: supported.map_or(0, |known| known.max_version.unsigned_abs()),
+        })
     }
 
     /// Makes a member of the quorum a voter, or an observer.

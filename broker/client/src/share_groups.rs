@@ -1,6 +1,5 @@
 //! Administration of share groups (KIP-932).
 
-use bytes::{Buf, Bytes};
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::alter_share_group_offsets_request::{
     AlterShareGroupOffsetsRequestPartition, AlterShareGroupOffsetsRequestTopic,
@@ -8,14 +7,13 @@ use kafka_protocol::messages::alter_share_group_offsets_request::{
 use kafka_protocol::messages::delete_share_group_offsets_request::DeleteShareGroupOffsetsRequestTopic;
 use kafka_protocol::messages::describe_share_group_offsets_request::DescribeShareGroupOffsetsRequestGroup;
 use kafka_protocol::messages::{
-    AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsResponse, ApiKey, DeleteShareGroupOffsetsRequest,
+    AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsResponse, DeleteShareGroupOffsetsRequest,
     DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsResponse, ShareGroupDescribeRequest,
     ShareGroupDescribeResponse,
 };
 
 use super::admin::first;
 use super::cluster::{Client, Target, topic_name};
-use super::connection::encode;
 use super::error::{ClientError, check};
 use super::groups::{CommittedOffset, Group, GroupEpochs, GroupMember, OF_ANOTHER_TYPE, group_id};
 
@@ -94,14 +92,7 @@ impl Client {
             .with_unknown_tagged_fields(self.offset_tags());
 
         let coordinator = self.connection(Target::Group(id)).await?;
-        let newest =
-            coordinator.offered(ApiKey::DescribeShareGroupOffsets).map_or(0, |versions| versions.max);
-        let (mut offsets, code) = if newest >= 1 {
-            let write = |frame: &mut _| encode(&request, frame, 0);
-            coordinator.call_newer::<DescribeShareGroupOffsetsRequest, _>(1, write, decode_offsets).await?
-        } else {
-            offsets_without_lag(coordinator.call(&request).await?)
-        };
+        let (mut offsets, code) = offsets_in(coordinator.call(&request).await?);
         check(code, None, || format!("fetch the offsets of group {id}"))?;
 
         offsets.sort();
@@ -171,8 +162,8 @@ impl Client {
     }
 }
 
-/// The offsets in version 0, the only one of Kafka 4.1, and the first error code.
-fn offsets_without_lag(response: DescribeShareGroupOffsetsResponse) -> (Vec<ShareOffset>, i16) {
+/// The offsets, and the first error code. Version 0, the only one of Kafka 4.1, has no lags.
+fn offsets_in(response: DescribeShareGroupOffsetsResponse) -> (Vec<ShareOffset>, i16) {
     let (mut offsets, mut codes) = (Vec::new(), Vec::new());
     for group in response.groups {
         codes.push(group.error_code);
@@ -180,73 +171,12 @@ fn offsets_without_lag(response: DescribeShareGroupOffsetsResponse) -> (Vec<Shar
             for p in topic.partitions {
                 let (topic, partition) = (topic.topic_name.to_string(), p.partition_index);
                 let start = CommittedOffset { topic, partition, offset: p.start_offset };
-                offsets.push(ShareOffset { start, lag: None });
+                offsets.push(ShareOffset { start, lag: (p.lag >= 0).then_some(p.lag) });
                 codes.push(p.error_code);
             }
         }
     }
     (offsets, codes.into_iter().find(|code| *code != 0).unwrap_or(0))
-}
-
-/// The first group of a DescribeShareGroupOffsets response in version 1, which the codec lacks, and its first error code.
-fn decode_offsets(body: &mut Bytes) -> Option<(Vec<ShareOffset>, i16)> {
-    let mut offsets = Vec::new();
-    let mut code = 0;
-    let mut error = |body: &mut Bytes| {
-        let own = body.try_get_i16().ok()?;
-        let _message = string(body)?;
-        code = if code == 0 { own } else { code };
-        skip_tags(body)
-    };
-
-    let _throttle_time_ms = body.try_get_i32().ok()?;
-    let _group_count = varint(body)?;
-    let _group_id = string(body)?;
-
-    // The length of a compact array is stored plus one.
-    for _ in 1..varint(body)? {
-        let topic = string(body)?;
-        let _id = body.try_get_u128().ok()?;
-        for _ in 1..varint(body)? {
-            let partition = body.try_get_i32().ok()?;
-            let offset = body.try_get_i64().ok()?;
-            let _epoch = body.try_get_i32().ok()?;
-            let lag = body.try_get_i64().ok()?;
-            offsets.push(ShareOffset {
-                start: CommittedOffset { topic: topic.clone(), partition, offset },
-                lag: (lag >= 0).then_some(lag),
-            });
-            error(body)?;
-        }
-        skip_tags(body)?;
-    }
-    error(body)?;
-    Some((offsets, code))
-}
-
-fn varint(body: &mut Bytes) -> Option<usize> {
-    let last = body.iter().take(5).position(|byte| *byte < 0x80)?;
-    let bytes = body.split_to(last + 1);
-    Some(bytes.iter().rev().fold(0, |value, byte| value << 7 | usize::from(byte & 0x7f)))
-}
-
-/// Reads a compact string. Null is read as empty.
-fn string(body: &mut Bytes) -> Option<String> {
-    let length = varint(body)?.saturating_sub(1);
-    String::from_utf8(take(body, length)?.into()).ok()
-}
-
-fn skip_tags(body: &mut Bytes) -> Option<()> {
-    for _ in 0..varint(body)? {
-        let _tag = varint(body)?;
-        let size = varint(body)?;
-        take(body, size)?;
-    }
-    Some(())
-}
-
-fn take(body: &mut Bytes, length: usize) -> Option<Bytes> {
-    (length <= body.len()).then(|| body.split_to(length))
 }
 
 #[cfg(test)]
@@ -264,8 +194,7 @@ mod tests {
         let partitions = [0, 15].map(|code| Partition::default().with_start_offset(7).with_error_code(code));
         let topic = Topic::default().with_topic_name(topic_name("t")).with_partitions(partitions.into());
         let groups = vec![Group::default().with_topics(vec![topic])];
-        let (offsets, code) =
-            offsets_without_lag(DescribeShareGroupOffsetsResponse::default().with_groups(groups));
+        let (offsets, code) = offsets_in(DescribeShareGroupOffsetsResponse::default().with_groups(groups));
         let start = CommittedOffset { topic: "t".into(), partition: 0, offset: 7 };
         assert_eq!((&offsets[0], code), (&ShareOffset { start, lag: None }, 15));
     }

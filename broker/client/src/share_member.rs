@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::share_acknowledge_request::{
     AcknowledgePartition, AcknowledgeTopic, AcknowledgementBatch,
@@ -15,18 +15,19 @@ use kafka_protocol::messages::share_acknowledge_request::{
 use kafka_protocol::messages::share_fetch_request::{FetchPartition, FetchTopic};
 use kafka_protocol::messages::share_fetch_response::PartitionData;
 use kafka_protocol::messages::{
-    ShareAcknowledgeRequest, ShareFetchRequest, ShareFetchResponse, ShareGroupHeartbeatRequest,
-    ShareGroupHeartbeatResponse,
+    ShareAcknowledgeRequest, ShareFetchRequest, ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse,
 };
-use kafka_protocol::protocol::{Decodable, StrBytes};
+use kafka_protocol::protocol::{StrBytes, VersionRange};
 use tokio::time::{Instant, sleep};
 use uuid::Uuid;
 
 use super::batch::{BatchError, Record, batches};
 use super::cluster::{Client, Target, topic_name};
-use super::connection::encode;
 use super::error::{ClientError, check};
 use super::groups::group_id;
+
+/// The acquire mode `record_limit` (KIP-1206).
+const RECORD_LIMIT: i8 = 1;
 
 const FETCH_BYTES: i32 = 4 << 20;
 /// The epoch with which a member leaves its group, or closes a session.
@@ -179,14 +180,11 @@ impl ShareMember {
         let request = self.fetch_request(leader, epoch, max_records, wait);
         let due = std::mem::replace(&mut self.heartbeat_due, Instant::now());
 
-        // The request needs version 2 to make `max_records` a strict limit. The codec lacks that version, but its response
-        // can be decoded as version 1.
-        let read = |body: &mut Bytes| ShareFetchResponse::decode(body, 1).ok();
-        let response = client
-            .broker(leader)
-            .await?
-            .call_newer::<ShareFetchRequest, _>(2, |frame| encode_strict(&request, frame), read)
-            .await?;
+        // Version 2 makes `max_records` a strict limit. Records beyond it would have to be released, which counts against
+        // their deliveries.
+        let request = request.with_share_acquire_mode(RECORD_LIMIT);
+        let response =
+            client.broker(leader).await?.call_in(VersionRange { min: 2, max: 2 }, &request).await?;
         let what = || format!("read {} in share group {}", self.topic, self.group);
         if is_retriable(response.error_code) {
             return Ok(Vec::new());
@@ -344,24 +342,6 @@ impl ShareMember {
             .with_subscribed_topic_names(Some(vec![topic_name(&self.topic)]));
         client.call(Target::Group(&self.group), &request, |response| response.error_code).await
     }
-}
-
-/// Encodes version 2, which the codec lacks, with the acquire mode `record_limit`. Records beyond the limit would have
-/// to be released, which counts against their deliveries.
-fn encode_strict(request: &ShareFetchRequest, frame: &mut BytesMut) -> Result<(), String> {
-    /// Two empty arrays, and no tags. The new fields come before them.
-    const END_BYTES: usize = 3;
-    let mut head = BytesMut::new();
-    encode(&request.clone().with_topics(Vec::new()), &mut head, 1)?;
-    let at = frame.len() + head.len() - END_BYTES;
-
-    encode(request, frame, 1)?;
-    let rest = frame.split_off(at);
-    let acquire_mode = 1;
-    let renews = 0;
-    frame.extend_from_slice(&[acquire_mode, renews]);
-    frame.extend_from_slice(&rest);
-    Ok(())
 }
 
 fn is_retriable(code: i16) -> bool {

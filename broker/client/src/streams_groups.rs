@@ -3,8 +3,10 @@
 use std::collections::BTreeMap;
 
 use chronik_base_protocol::wire::streams::{
-    DESCRIBE_KEY, DescribeRequest, DescribeResponse, DescribedGroup, DescribedSubtopology, TaskIds,
+    DescribeRequest, DescribeResponse, DescribedGroup, DescribedSubtopology, DescribedTasks,
+    SubtopologyTopics, subtopologies_of,
 };
+use kafka_protocol::messages::ApiKey;
 
 use super::admin::first;
 use super::cluster::{Client, Target};
@@ -48,11 +50,11 @@ impl Client {
     pub(super) async fn describe_streams_group(&mut self, id: &str) -> Result<Option<Group>, ClientError> {
         let Some(group) = self.streams_description(id).await? else { return Ok(None) };
         let counts = self.partition_counts(&group).await;
-        let partitions_of = |tasks: &[TaskIds]| {
+        let partitions_of = |tasks: &[DescribedTasks]| {
             let mut all = Vec::new();
             for ids in tasks {
                 let subtopology =
-                    group.subtopologies().find(|found| found.subtopology_id == ids.subtopology_id);
+                    subtopologies_of(&group).find(|found| found.subtopology_id == ids.subtopology_id);
                 for topic in subtopology.into_iter().flat_map(DescribedSubtopology::inputs) {
                     let count = counts.get(topic.as_str()).copied().unwrap_or(i32::MAX);
                     let existing = ids.partitions.iter().filter(|partition| **partition < count);
@@ -86,10 +88,10 @@ impl Client {
     }
 
     async fn streams_description(&mut self, id: &str) -> Result<Option<DescribedGroup>, ClientError> {
-        if self.reach(Target::Any).await?.offered_by_key(DESCRIBE_KEY).is_none() {
+        if self.reach(Target::Any).await?.offered(ApiKey::StreamsGroupDescribe).is_none() {
             return Ok(None);
         }
-        let request = DescribeRequest { group_ids: vec![group_id(id).0], ..DescribeRequest::default() };
+        let request = DescribeRequest::default().with_group_ids(vec![group_id(id)]);
         let code = |r: &DescribeResponse| r.groups.first().map_or(0, |group| group.error_code);
         let response = self.call(Target::Group(id), &request, code).await?;
 
@@ -109,14 +111,14 @@ impl Client {
         if !has_tasks {
             return BTreeMap::new();
         }
-        let inputs = group.subtopologies().flat_map(DescribedSubtopology::inputs);
+        let inputs = subtopologies_of(group).flat_map(DescribedSubtopology::inputs);
         let names: Vec<&str> = inputs.map(|name| name.as_str()).collect();
         let topics = self.refresh(Some(&names)).await.map(|cluster| cluster.topics).unwrap_or_default();
         topics.into_iter().map(|topic| (topic.name, topic.partitions.len() as i32)).collect()
     }
 }
 
-fn tasks_of(lists: &[TaskIds]) -> Vec<(String, i32)> {
+fn tasks_of(lists: &[DescribedTasks]) -> Vec<(String, i32)> {
     let mut tasks = Vec::new();
     for ids in lists {
         tasks.extend(ids.partitions.iter().map(|partition| (ids.subtopology_id.to_string(), *partition)));

@@ -145,7 +145,7 @@ object!(FetchResult: r#"{"Records":{"# FetchResult::Records { high_watermark, lo
 
 // Parts of both.
 object!(Fetch: "{" Fetch {
-    leader_epoch, from, last_epoch, flushed, log_start, high_watermark = None, copy_of = None, is_full = false
+    leader_epoch, from, last_epoch, flushed, log_start, high_watermark, copy_of = None, is_full = false
 } "}");
 object!(TopicIdPartition: "{" TopicIdPartition { topic_id, partition } "}");
 wrapper!(TopicId: "" TopicId "");

@@ -7,6 +7,7 @@ use std::{fmt, io};
 use chronik_base_clock::now_ms;
 use chronik_base_protocol::ids::{BrokerEpoch, BrokerId, DiskUuid, Uuid};
 use chronik_logic_controller::DiskClaim;
+use chronik_logic_data::feature_level::FEATURE_LEVEL;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
@@ -99,13 +100,16 @@ pub struct Introduction {
     #[serde(default)]
     pub process: Uuid,
     pub disk_uuid: DiskUuid,
-    /// `None`: it runs an older version, or is about to become a new member of the quorum.
+    /// `None`: it is about to become a new member of the quorum.
     #[serde(default)]
     pub disk: Option<DiskClaim>,
     /// `None`: it has not registered yet.
     pub broker_epoch: Option<BrokerEpoch>,
     /// Where other brokers reach it, as `HOST:PORT`.
     pub address: String,
+    /// The newest feature level that it supports. Versions up to 0.3.0 do not send it.
+    #[serde(default)]
+    pub feature_level: Option<u16>,
 }
 
 impl Introduction {
@@ -120,6 +124,7 @@ impl Introduction {
             disk: None,
             broker_epoch: None,
             address,
+            feature_level: Some(FEATURE_LEVEL),
         }
     }
 

@@ -100,6 +100,8 @@ struct Addresses {
     seen: Option<SocketAddr>,
     /// [`Introduction::process`] at its last connection.
     process: watch::Sender<Uuid>,
+    /// Whether its last connection has named no [`Introduction::feature_level`].
+    is_older: bool,
 }
 
 /// One way to a broker.
@@ -228,8 +230,14 @@ impl Peers {
         let mut addresses = lock(&self.addresses);
         let known = addresses.entry(other.broker_id).or_default();
         known.met = Some(other.address.clone());
+        known.is_older = other.feature_level.is_none();
         known.seen = other.address.parse::<SocketAddr>().is_err().then_some(seen);
         known.process.send_if_modified(|process| std::mem::replace(process, other.process) != other.process);
+    }
+
+    /// A broker that ran an older version when this one last met it.
+    pub fn older_broker(&self) -> Option<BrokerId> {
+        lock(&self.addresses).iter().find(|(_, known)| known.is_older).map(|(id, _)| *id)
     }
 
     /// Changes when another process of this broker is met.

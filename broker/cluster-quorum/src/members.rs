@@ -8,9 +8,8 @@ use chronik_base_protocol::ids::BrokerId;
 use chronik_cluster_peer::PeerRequest;
 use chronik_cluster_peer::message::raft::{Membership, NodeId, TypeConfig, Voter, broker_id};
 use chronik_logic_controller::{
-    ControllerError, Member, VoterChange, choose_voters, has_default_voters, next_voters, require_level,
+    ControllerError, Member, VoterChange, choose_voters, has_default_voters, next_voters,
 };
-use chronik_logic_data::feature_level::MAINTENANCE_LEVEL;
 use chronik_logic_data::metadata::{BrokerRegistration, Impairment, MetadataImage, MetadataRecord};
 use kafka_protocol::error::ResponseError;
 use openraft::async_runtime::WatchReceiver;
@@ -176,7 +175,6 @@ impl MetadataStore {
         let choose = |image: &MetadataImage| {
             let members = self.members(image);
             let wanted = choose_voters(&members, change)?;
-            require_level(image, MAINTENANCE_LEVEL, "Choosing voters")?;
             if next_voters(&members, image.chosen_voters()).is_some() {
                 return Err(timed_out("Another change of the voters is in progress."));
             }

@@ -9,14 +9,12 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use chronik_base_protocol::ids::{BrokerId, ByPartition, LeaderEpoch, Offset, TopicIdPartition, Uuid};
 use chronik_base_threads::BoxFuture;
 use chronik_cluster_peer::message::replication::{ReplicateRequest, ReplicateResponse};
 use chronik_cluster_peer::{PeerError, PeerRequest, PeerResponse};
-use chronik_logic_data::feature_level::FETCHERS_LEVEL;
 use chronik_logic_data::replication::Fetcher;
 use chronik_logic_data::replication::{Answer, Credit, Window};
 use chronik_store_disk::partition::changed::ChangedPartitions;
@@ -95,7 +93,7 @@ pub async fn follow(replication: Arc<Replication>, leader: BrokerId, index: u8) 
     let queues = replication.logs.queues.leader(leader);
     loop {
         queues.queue(index).any().await;
-        let fetcher = Fetcher { index, count: replication.fetchers() };
+        let fetcher = Fetcher { index, count: replication.fetchers };
         queues.set_count(fetcher.count);
         let mut session = Session { id: Uuid::new_v4(), fetcher, ..Session::default() };
         if let Err(why) = replication.keep_up(leader, &queues, &mut session).await {
@@ -112,13 +110,7 @@ pub async fn follow(replication: Arc<Replication>, leader: BrokerId, index: u8) 
 }
 
 impl Replication {
-    /// The number of fetchers for each leader. It only rises.
-    fn fetchers(&self) -> u8 {
-        let level = self.logs.queues.feature_level.load(Ordering::Relaxed);
-        if level >= FETCHERS_LEVEL { self.fetchers } else { 1 }
-    }
-
-    /// Returns when there is nothing to follow, or the partitions have to be divided among more fetchers.
+    /// Returns when there is nothing to follow.
     async fn keep_up(
         &self,
         leader: BrokerId,
@@ -127,7 +119,7 @@ impl Replication {
     ) -> Result<(), ReplicationError> {
         let changed = queues.queue(session.fetcher.index);
         let brake = &self.logs.disk.flow.brake;
-        while session.fetcher.count == self.fetchers() {
+        loop {
             let debt = brake.followers_debt();
             let is_braked = session.credit.is_used_up(debt);
             session.braked_since = debt.map(|_| session.braked_since.unwrap_or_else(Instant::now));
@@ -161,7 +153,6 @@ impl Replication {
                 () = brake.pause(debt.map_or(Duration::ZERO, |debt| debt.wait)), if debt.is_some() => {}
             }
         }
-        Ok(())
     }
 
     /// Whether the leader may send more, although some is not flushed yet.

@@ -8,7 +8,6 @@ use std::time::Duration;
 use chronik_base_clock::steady_ms;
 use chronik_base_protocol::ids::{BrokerEpoch, BrokerId};
 use chronik_logic_controller::{BrokerAnswer, BrokerRequest};
-use chronik_logic_data::feature_level::INTEGRITY_LEVEL;
 use chronik_logic_data::link::status::some_of;
 use chronik_logic_data::metadata::MetadataImage;
 use chronik_logic_data::replication::IsrProposal;
@@ -83,10 +82,6 @@ impl Replication {
         let Some(broker_epoch) = self.own_epoch().ok().filter(|_| !due.is_empty()) else {
             return Outcome::Done;
         };
-        if self.metadata.image().feature_level() < INTEGRITY_LEVEL {
-            // A damaged replica then waits for the next leader epoch, or for a restart.
-            return Outcome::Done;
-        }
 
         let replicas = due.iter().map(|(_, withdrawal)| *withdrawal).collect();
         let request = BrokerRequest::Withdraw { broker_id: self.logs.queues.me, broker_epoch, replicas };

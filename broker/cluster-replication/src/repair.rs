@@ -6,7 +6,6 @@ use std::sync::{Arc, Weak};
 use chronik_base_protocol::ids::{BrokerId, TopicIdPartition};
 use chronik_cluster_peer::{PeerError, PeerRequest, PeerResponse};
 use chronik_logic_controller::is_active;
-use chronik_logic_data::feature_level::MAINTENANCE_LEVEL;
 use chronik_logic_data::replication::{RepairAnswer, RepairRequest};
 use chronik_store_disk::partition::repair::source::{OtherReplica, Replicas};
 use tokio::runtime::Handle;
@@ -29,8 +28,7 @@ impl Replicas for Remote {
     fn others(&self, id: TopicIdPartition) -> Vec<OtherReplica> {
         let Some(replication) = self.replication.upgrade() else { return Vec::new() };
         let image = replication.metadata.image();
-        let topic = image.topic_by_id(id.topic_id).filter(|_| image.feature_level() >= MAINTENANCE_LEVEL);
-        let Some(partition) = topic.and_then(|topic| topic.partition(id.partition)) else {
+        let Some(partition) = image.partition(id) else {
             return Vec::new();
         };
         let others = partition.replicas.iter().copied().filter(|id| *id != replication.logs.queues.me);

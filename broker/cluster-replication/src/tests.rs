@@ -668,8 +668,7 @@ fn answers_arrive_with_their_records() {
         log_start: 0,
         held_from: None,
     };
-    let found =
-        [records("one"), FetchResult::Deleted { begins: 9, restart: None }, records(""), records("three")];
+    let found = [records("one"), FetchResult::restart_at(9), records(""), records("three")];
     let sent =
         ReplicateResponse::new((0..).zip(found).map(|(n, found)| (id(n), 7, Answer { to, found })).collect());
     let bytes: Bytes = sent.attached().cloned().collect::<Vec<_>>().concat().into();

@@ -74,8 +74,9 @@ pub use partitions::isr::{IsrResults, change_isrs};
 pub use partitions::tier::{TierChange, change_tiers};
 pub use partitions::unclean::give_up;
 pub use partitions::withdrawal::withdraw;
-pub use quorum::features::raise_level;
+pub use quorum::features::{LevelTimer, raise_level};
 pub use quorum::joining::{Join, join};
+pub use quorum::migration::migrate;
 pub use quorum::producer_ids::{
     PRODUCER_ID_BLOCK, ProducerIdBlock, allocate_producer_ids, first_reliable_producer_id,
 };

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use chronik_base_protocol::ids::{BrokerId, LeaderEpoch, PartitionEpoch, TopicIdPartition};
-use chronik_logic_data::feature_level::{BALANCE_LEVEL, INTEGRITY_LEVEL, LOSSES_LEVEL};
 use chronik_logic_data::metadata::image::{NO_LEADER, PartitionImage};
 use chronik_logic_data::metadata::{Kept, MetadataImage, MetadataRecord, TopicImage};
 use kafka_protocol::error::ResponseError;
@@ -177,17 +176,11 @@ pub(super) enum Unclean {
     Other,
 }
 
-/// The record that says that the next leader of a partition may lack committed records, if the feature level allows it.
-pub(super) fn unclean_election(
-    image: &MetadataImage,
-    (topic, partition, p): Located<'_>,
-    cause: Unclean,
-) -> Option<MetadataRecord> {
+/// The record that says that the next leader of a partition may lack committed records.
+pub(super) fn unclean_election((topic, partition, p): Located<'_>, cause: Unclean) -> MetadataRecord {
     let leader_epoch = LeaderEpoch(p.leader_epoch.0.saturating_add(1));
-    let is_loss_accepted = cause == Unclean::AcceptedLoss && image.feature_level() >= LOSSES_LEVEL;
-    let record =
-        MetadataRecord::UncleanElection { topic_id: topic.id, partition, leader_epoch, is_loss_accepted };
-    (image.feature_level() >= INTEGRITY_LEVEL).then_some(record)
+    let is_loss_accepted = cause == Unclean::AcceptedLoss;
+    MetadataRecord::UncleanElection { topic_id: topic.id, partition, leader_epoch, is_loss_accepted }
 }
 
 /// Who has chosen a partition's replicas.
@@ -198,16 +191,10 @@ pub(super) enum ChosenBy {
     Controller,
 }
 
-/// The record that says whether a person has chosen a partition's replicas, if the feature level allows it.
-pub(super) fn manual_assignment(
-    image: &MetadataImage,
-    id: TopicIdPartition,
-    chosen_by: ChosenBy,
-) -> Option<MetadataRecord> {
+/// The record that says whether a person has chosen a partition's replicas.
+pub(super) fn manual_assignment(id: TopicIdPartition, chosen_by: ChosenBy) -> MetadataRecord {
     let is_manual = chosen_by == ChosenBy::Person;
-    let record =
-        MetadataRecord::ManualAssignment { topic_id: id.topic_id, partition: id.partition, is_manual };
-    (image.feature_level() >= BALANCE_LEVEL).then_some(record)
+    MetadataRecord::ManualAssignment { topic_id: id.topic_id, partition: id.partition, is_manual }
 }
 
 /// A partition with its topic and its number.

@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 
 use chronik_base_protocol::config_op::{AlterOp, ConfigOp};
 use chronik_base_protocol::ids::{BrokerEpoch, BrokerId, TopicId, TopicIdPartition};
+use chronik_logic_data::feature_level::FLOOR_LEVEL;
 use chronik_logic_data::metadata::{ConfigResource, Lease, Listener, MetadataImage, MetadataRecord};
+use kafka_protocol::error::ResponseError;
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -44,46 +46,46 @@ pub enum BrokerRequest {
         broker_epoch: BrokerEpoch,
         changes: Vec<IsrChange>,
     },
-    /// Takes replicas of the broker out of the ISR and the ELR. From feature level 5 on.
+    /// Takes replicas of the broker out of the ISR and the ELR.
     Withdraw {
         broker_id: BrokerId,
         broker_epoch: BrokerEpoch,
         replicas: Vec<Withdrawal>,
     },
-    /// Continues partitions whose records are lost. From feature level 6 on.
+    /// Continues partitions whose records are lost.
     GiveUp {
         partitions: Vec<TopicIdPartition>,
         lost: Option<BrokerId>,
     },
-    /// Lets another replica lead instead of the broker's damaged one, at an administrator's request. From feature level 14 on.
+    /// Lets another replica lead instead of the broker's damaged one, at an administrator's request.
     ReplaceDamaged {
         partition: TopicIdPartition,
         broker_id: BrokerId,
         successor: BrokerId,
     },
-    /// Elects the replicas with the longest logs. From feature level 7 on.
+    /// Elects the replicas with the longest logs.
     ElectLongest(Vec<Comparison>),
-    /// Changes the states in the tier of partitions that the broker leads. From feature level 8 on.
+    /// Changes the states in the tier of partitions that the broker leads.
     ChangeTiers {
         broker_id: BrokerId,
         changes: Vec<TierChange>,
     },
-    /// Brings a deleted topic back from the tier, with this name. From feature level 8 on.
+    /// Brings a deleted topic back from the tier, with this name.
     UndeleteTopic {
         topic_id: TopicId,
         name: String,
     },
-    /// Lets retention and compaction delete restored records. From feature level 12 on.
+    /// Lets retention and compaction delete restored records.
     ResumeCleanup,
-    /// Leaves the partitions of this topic to balancing, although they were assigned by hand. From feature level 12 on.
+    /// Leaves the partitions of this topic to balancing, although they were assigned by hand.
     ReleaseManualAssignments(String),
-    /// Changes the link of this name. From feature level 9 on.
+    /// Changes the link of this name.
     ChangeLink(String, LinkChange),
     /// Creates an internal topic unless it exists.
     CreateInternalTopic {
         name: String,
     },
-    /// Creates a dead-letter topic unless it exists. From feature level 10 on.
+    /// Creates a dead-letter topic unless it exists.
     CreateDeadLetterTopic {
         name: String,
     },
@@ -91,7 +93,7 @@ pub enum BrokerRequest {
     CreateMissingTopics {
         names: Vec<String>,
     },
-    /// Creates the internal topics of a streams group. From feature level 13 on.
+    /// Creates the internal topics of a streams group.
     CreateStreamsTopics(Vec<NewTopic>),
     /// Sets fields of WAL profiles, by the names of their settings.
     SetWalProfiles {
@@ -148,6 +150,10 @@ pub fn decide(
 ) -> Result<(Vec<MetadataRecord>, BrokerAnswer), ControllerError> {
     match request {
         BrokerRequest::CatchUp => Ok((Vec::new(), BrokerAnswer::Done)),
+        _ if image.feature_level() < FLOOR_LEVEL => Err(ControllerError::new(
+            ResponseError::NotController,
+            "the cluster is still being founded or migrated",
+        )),
         BrokerRequest::Join(request) => {
             let (records, generation) = join(image, request)?;
             let cluster_id = image.cluster_id().to_string();

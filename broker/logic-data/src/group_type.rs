@@ -1,7 +1,5 @@
 //! The types of groups, and what depends on them outside of their coordinator.
 
-use crate::feature_level::STREAMS_GROUPS_LEVEL;
-
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum GroupType {
     Classic,
@@ -41,14 +39,6 @@ impl GroupType {
             GroupType::Consumer => Some("consumer."),
             GroupType::Share => Some("share."),
             GroupType::Streams => Some("streams."),
-        }
-    }
-
-    /// The feature level that its members need, if a link can copy its offsets at a lower one.
-    pub fn level_for_members(self) -> Option<u16> {
-        match self {
-            GroupType::Classic | GroupType::Consumer | GroupType::Share => None,
-            GroupType::Streams => Some(STREAMS_GROUPS_LEVEL),
         }
     }
 }

@@ -4,6 +4,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::metadata::config::LEVEL_WAIT;
 use crate::metadata::{BrokerRegistration, Impairment};
 
 /// The tagged field by which DescribeCluster asks for the broker's [`ConditionReport`], and in which the response has it.
@@ -84,6 +85,27 @@ impl Voters {
             None => "the voters of the metadata quorum are changing, or cannot be confirmed".to_string(),
         };
         Some(Problem { kind: "too-few-voters", broker: None, message })
+    }
+}
+
+/// The levels of a feature. Both are 0 if a broker does not have the feature.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct FeatureLevels {
+    /// The cluster's level.
+    pub current: u16,
+    /// The newest level that the broker which was asked supports.
+    pub supported: u16,
+}
+
+impl FeatureLevels {
+    /// `None` unless the cluster's level is behind.
+    pub fn notice(self) -> Option<Notice> {
+        let FeatureLevels { current, supported } = self;
+        let message = format!(
+            "the cluster has feature level {current}, and lacks the fixes of level {supported}. Unless it is held, the \
+             level rises a day after all brokers support it ({LEVEL_WAIT}); `chronik cluster upgrade` raises it now"
+        );
+        (current < supported).then_some(Notice { kind: "feature-level", broker: None, message })
     }
 }
 
@@ -197,7 +219,7 @@ impl BrokerFacts {
              see \"Records that were set aside\" in the runbook",
             self.id
         );
-        Some(Notice { kind: "set-aside", broker: self.id, message })
+        Some(Notice { kind: "set-aside", broker: Some(self.id), message })
     }
 }
 
@@ -207,6 +229,7 @@ pub struct ClusterFacts {
     pub has_controller: bool,
     /// `None` with brokers that do not tell it.
     pub voters: Option<Voters>,
+    pub feature_levels: FeatureLevels,
     pub brokers: Vec<BrokerFacts>,
     pub offline_partitions: usize,
     /// Those that have a leader, and a [silent](BrokerFacts::is_silent) broker in their ISR.
@@ -230,15 +253,16 @@ pub struct Problem {
 /// failure can cause one, and only a person can end it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct Notice {
-    /// `set-aside`.
+    /// Of a broker: `set-aside`. Of the cluster: `feature-level`.
     pub kind: &'static str,
-    pub broker: i32,
+    /// Null for a notice about the cluster.
+    pub broker: Option<i32>,
     pub message: String,
 }
 
 impl ClusterFacts {
     pub fn notices(&self) -> Vec<Notice> {
-        self.brokers.iter().filter_map(BrokerFacts::notice).collect()
+        self.brokers.iter().filter_map(BrokerFacts::notice).chain(self.feature_levels.notice()).collect()
     }
 
     /// Empty if the cluster is healthy. The brokers come first, since their faults cause the other problems.
@@ -300,7 +324,17 @@ mod tests {
         assert_eq!((keeper.faults(), facts.problems()), (Vec::new(), Vec::new()));
         let notices: Vec<_> =
             facts.notices().into_iter().map(|notice| (notice.kind, notice.broker)).collect();
-        assert_eq!(notices, [("set-aside", 1)]);
+        assert_eq!(notices, [("set-aside", Some(1))]);
+    }
+
+    #[test]
+    fn a_feature_level_that_is_behind_is_a_notice_and_no_problem() {
+        for (current, kinds) in [(14, vec!["feature-level"]), (15, vec![])] {
+            let feature_levels = FeatureLevels { current, supported: 15 };
+            let facts = ClusterFacts { has_controller: true, feature_levels, ..ClusterFacts::default() };
+            assert_eq!(Vec::from_iter(facts.notices().iter().map(|notice| notice.kind)), kinds);
+            assert_eq!(facts.problems(), []);
+        }
     }
 
     #[test]
@@ -321,6 +355,7 @@ mod tests {
         let facts = ClusterFacts {
             has_controller: false,
             voters: Some(Voters { confirmed: None, wanted: 3 }),
+            feature_levels: FeatureLevels::default(),
             brokers: vec![down],
             offline_partitions: 1,
             unknown_partitions: 0,

@@ -127,6 +127,8 @@ bugs! {
     SlowControllerKeepsSending,
     /// A disk that was restored from a backup counts as current.
     RestoredDiskLeads,
+    /// The feature level is raised although a broker runs the previous release.
+    LevelRaisedForOlderBroker,
     /// Committed offsets belong to the name of their topic, not to its id.
     OffsetsOutliveTopic,
     /// A coordinator judges times that another broker has stored by its own clock.

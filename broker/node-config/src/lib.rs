@@ -154,6 +154,8 @@ pub struct Config {
     pub placement_dir: Option<PathBuf>,
     /// The name of the machine that this directory is for.
     pub placement_node: Option<String>,
+    /// See [`LocalConfig::acts_as_previous_release`].
+    pub acts_as_previous_release: bool,
     /// Every key that was set, with its value and its source; without defaults.
     pub(crate) set_keys: BTreeMap<String, (String, Source)>,
     /// Keys of Kafka that set another key, by that key.
@@ -493,7 +495,12 @@ impl Config {
         let settings = self.set_keys.iter().map(|(name, (value, _))| {
             (name.clone(), normal(name, value).unwrap_or_else(|| value.trim().to_string()))
         });
-        LocalConfig { broker_id: self.broker_id, settings: settings.collect(), fixed: keys::fixed() }
+        LocalConfig {
+            broker_id: self.broker_id,
+            settings: settings.collect(),
+            fixed: keys::fixed(),
+            acts_as_previous_release: self.acts_as_previous_release,
+        }
     }
 
     /// The fields of WAL profiles that are set here, by their full names. Profiles are metadata: these fields are written to

@@ -5,7 +5,6 @@ use std::fmt;
 use std::net::IpAddr;
 
 use chronik_cluster_peer::PEER_LISTENER;
-use chronik_logic_data::feature_level::SECURITY_LEVEL;
 use chronik_logic_data::metadata::{Listener as AdvertisedListener, SecurityProtocol};
 use thiserror::Error;
 
@@ -190,9 +189,9 @@ impl Config {
         protocol_named(map.get(name).map_or(name, String::as_str)).unwrap_or(SecurityProtocol::Plaintext)
     }
 
-    /// Gives the listeners of a registration their protocols, as far as the feature level has them.
-    pub fn set_protocols(&self, listeners: &mut [AdvertisedListener], feature_level: u16) {
-        for listener in listeners.iter_mut().filter(|_| feature_level >= SECURITY_LEVEL) {
+    /// Gives the listeners of a registration their protocols.
+    pub fn set_protocols(&self, listeners: &mut [AdvertisedListener]) {
+        for listener in listeners {
             listener.security_protocol = match listener.name.as_str() {
                 PEER_LISTENER if self.tls.peer.is_some() => SecurityProtocol::Ssl,
                 name => self.protocol_of(name),

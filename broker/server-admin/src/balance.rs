@@ -11,9 +11,8 @@ use axum::extract::{Path, State};
 use axum::http::{StatusCode, Uri};
 use chronik_base_protocol::ids::BrokerId;
 use chronik_cluster_peer::message::balance::{BalanceRequest, BalanceResponse};
-use chronik_logic_controller::{BrokerRequest, require_level};
+use chronik_logic_controller::BrokerRequest;
 use chronik_logic_data::balance::BalancePlan;
-use chronik_logic_data::feature_level::{DETAILS_LEVEL, MANUAL_MARKS_LEVEL};
 use chronik_logic_data::metadata::TopicImage;
 use chronik_server_kafka::broker::Broker;
 use schemars::JsonSchema;
@@ -49,9 +48,6 @@ pub async fn plan(State(admin): State<Arc<Admin>>, uri: Uri) -> Result<Json<Bala
         return Ok(Json(advice));
     }
 
-    if throttle.is_some() {
-        require_level(&broker.metadata.image(), DETAILS_LEVEL, "Planning with another throttle")?;
-    }
     let request = BalanceRequest::Plan { includes_manual: include_manual, throttle: throttle.map(u64::from) };
     match broker.balance.ask(request).await? {
         BalanceResponse::Plan(plan) => Ok(Json(plan)),
@@ -90,7 +86,6 @@ pub async fn release_manual_assignments(
 ) -> Result<Json<Vec<ManualAssignment>>, Failure> {
     let broker = admin.started()?;
     let image = broker.metadata.image();
-    require_level(&image, MANUAL_MARKS_LEVEL, "Releasing assignments by hand")?;
     let released =
         manual_assignments_of(image.topic(&name).ok_or_else(|| Failure::no_topic(&name))?).collect();
     ask(broker, BrokerRequest::ReleaseManualAssignments(name)).await?;

@@ -12,8 +12,6 @@ use axum::http::{StatusCode, Uri};
 use chronik_base_protocol::ids::TopicIdPartition;
 use chronik_cluster_peer::message::group_details::{GroupDetails, GroupResponse, PAGE_ROWS};
 use chronik_cluster_peer::message::monitoring::{Filter, GroupReport};
-use chronik_logic_controller::require_level;
-use chronik_logic_data::feature_level::DETAILS_LEVEL;
 use chronik_logic_data::flow::profile::WalProfile;
 use chronik_logic_data::metadata::config::{ConfigSource, describe_topic};
 use chronik_logic_data::metadata::{MetadataImage, TopicImage};
@@ -145,7 +143,7 @@ async fn partitions(
         let offsets = offsets.get(&id(index));
         TopicPartition {
             state: describe(entry),
-            start_offset: offsets.and_then(|offsets| offsets.bounds).map(|(start, _)| start),
+            start_offset: offsets.map(|offsets| offsets.bounds.0),
             high_watermark: offsets.map(|offsets| offsets.high_watermark),
             size_bytes: sizes.get(&(id(index), p.leader)).copied(),
         }
@@ -156,7 +154,6 @@ async fn partitions(
 pub async fn group(State(admin): State<Arc<Admin>>, uri: Uri) -> Result<Json<GroupDetails>, Failure> {
     let parameters: Parameters = query(&uri)?;
     let broker = admin.started()?;
-    require_level(&broker.metadata.image(), DETAILS_LEVEL, "Showing a single group")?;
 
     let name = &parameters.name;
     match group_details::of(broker, name.clone(), parameters.page_index()).await {

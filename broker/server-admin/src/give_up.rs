@@ -7,8 +7,7 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::{Extension, Json};
 use chronik_base_protocol::ids::{BrokerId, TopicIdPartition};
-use chronik_logic_controller::{BrokerAnswer, BrokerRequest, require_level};
-use chronik_logic_data::feature_level::SAFE_DEFAULTS_LEVEL;
+use chronik_logic_controller::{BrokerAnswer, BrokerRequest};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -45,7 +44,6 @@ pub async fn give_up(
     let broker = admin.started()?;
     let request: GiveUpRequest = parse_body(&body, "a list of partitions")?;
     let image = broker.metadata.image();
-    require_level(&image, SAFE_DEFAULTS_LEVEL, "Giving up partitions")?;
 
     let find = |PartitionName { topic, partition }: &PartitionName| match image.topic(topic) {
         Some(found) => Ok(TopicIdPartition { topic_id: found.id, partition: *partition }),

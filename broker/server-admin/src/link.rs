@@ -8,8 +8,7 @@ use axum::extract::{Path, RawQuery, State};
 use axum::http::StatusCode;
 use axum::{Extension, Json};
 use chronik_base_clock::now_ms;
-use chronik_logic_controller::{BrokerRequest, LinkChange, require_level};
-use chronik_logic_data::feature_level::{LINK_DETAILS_LEVEL, LINKS_LEVEL};
+use chronik_logic_controller::{BrokerRequest, LinkChange};
 use chronik_logic_data::link::status::{LinkStatus, Preview, Selection};
 use chronik_logic_data::link::{LinkSpec, check_name};
 use chronik_server_kafka::broker::Broker;
@@ -53,16 +52,13 @@ async fn status_of(links: &LinkService, name: &str) -> Result<Json<LinkStatus>, 
         .ok_or_else(|| Failure::new(StatusCode::NOT_FOUND, format!("There is no link {name}.")))
 }
 
-fn read_spec(broker: &Broker, name: &str, body: &[u8]) -> Result<LinkSpec, Failure> {
-    require_level(&broker.metadata.image(), LINKS_LEVEL, "A link")?;
+fn read_spec(name: &str, body: &[u8]) -> Result<LinkSpec, Failure> {
     let spec: LinkSpec = parse_body(body, "the definition of a link")?;
     check_name(name).and_then(|()| spec.check()).map_err(|why| Failure::new(StatusCode::BAD_REQUEST, why))?;
     Ok(spec)
 }
 
 async fn change(broker: &Broker, name: &str, change: LinkChange) -> Result<(), Failure> {
-    // An older controller could not read the request.
-    change.check_level(&broker.metadata.image())?;
     ask(broker, BrokerRequest::ChangeLink(name.to_owned(), change)).await.map(drop)
 }
 
@@ -82,8 +78,8 @@ pub async fn preview(
     Path(name): Path<String>,
     body: Bytes,
 ) -> Changed<Preview> {
-    let (broker, links) = service(&admin)?;
-    let spec = read_spec(broker, &name, &body)?;
+    let (_, links) = service(&admin)?;
+    let spec = read_spec(&name, &body)?;
     let refused = |why: String| Failure::new(StatusCode::CONFLICT, why);
 
     let both =
@@ -100,7 +96,7 @@ pub async fn put(
     body: Bytes,
 ) -> Changed<LinkStatus> {
     let (broker, links) = service(&admin)?;
-    let spec = read_spec(broker, &name, &body)?;
+    let spec = read_spec(&name, &body)?;
     // Filters and throttle can be changed while the source is unreachable.
     let source_cluster_id =
         match broker.metadata.image().link(&name).filter(|link| link.spec.connects_like(&spec)) {
@@ -134,11 +130,8 @@ pub async fn act(
     let selection: Selection =
         if body.is_empty() { Selection::default() } else { parse_body(&body, "a selection of topics")? };
 
-    let has_deadlines = broker.metadata.image().feature_level() >= LINK_DETAILS_LEVEL;
     let wanted = match (action(selection.clone()), deadline_ms(query.as_deref())?) {
-        (LinkChange::Promote(selection), Some(ms)) if has_deadlines => {
-            LinkChange::PromoteUntil(selection, ms)
-        }
+        (LinkChange::Promote(selection), Some(ms)) => LinkChange::PromoteUntil(selection, ms),
         (wanted, _) => wanted,
     };
 

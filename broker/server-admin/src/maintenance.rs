@@ -9,9 +9,8 @@ use axum::http::{Method, StatusCode, Uri};
 use axum::{Extension, Json};
 use chronik_base_protocol::ids::{BrokerId, TopicIdPartition};
 use chronik_logic_controller::{
-    BrokerAnswer, BrokerRequest, LeaseRequest, MaintenanceRequest, Operation, remaining, require_level,
+    BrokerAnswer, BrokerRequest, LeaseRequest, MaintenanceRequest, Operation, remaining,
 };
-use chronik_logic_data::feature_level::MAINTENANCE_LEVEL;
 use chronik_logic_data::metadata::Lease;
 use chronik_server_kafka::broker::Broker;
 use chronik_server_kafka::monitoring::progress::bytes_left;
@@ -92,13 +91,6 @@ pub async fn ask(broker: &Broker, request: BrokerRequest) -> Result<BrokerAnswer
     Ok(answer.map_err(timed_out)??)
 }
 
-/// Returns the broker if the cluster's feature level allows maintenance requests.
-fn require_maintenance_level(admin: &Admin) -> Result<&Broker, Failure> {
-    let broker = admin.started()?;
-    require_level(&broker.metadata.image(), MAINTENANCE_LEVEL, "Taking brokers out of service")?;
-    Ok(broker)
-}
-
 fn lease_number(uri: &Uri) -> Result<u64, Failure> {
     #[derive(Deserialize)]
     struct Parameters {
@@ -126,7 +118,7 @@ pub async fn acquire_lease(
 ) -> Result<(Extension<Details>, Json<LeaseResponse>), Failure> {
     let LeaseHolder { cluster_uid, operation_id, ttl } = parse_body(&body, "a request for the lease")?;
     let request = LeaseRequest { cluster_uid, operation_id, ttl_ms: i64::from(ttl) * 1000 };
-    match ask(require_maintenance_level(&admin)?, BrokerRequest::AcquireLease(request)).await? {
+    match ask(admin.started()?, BrokerRequest::AcquireLease(request)).await? {
         BrokerAnswer::Lease(lease) => {
             let response = LeaseResponse::of(Some(&lease));
             Ok((Extension(Details(serde_json::json!(response.0))), response))
@@ -142,8 +134,7 @@ pub async fn release_lease(
     State(admin): State<Arc<Admin>>,
     uri: Uri,
 ) -> Result<Json<LeaseResponse>, Failure> {
-    ask(require_maintenance_level(&admin)?, BrokerRequest::ReleaseLease { number: lease_number(&uri)? })
-        .await?;
+    ask(admin.started()?, BrokerRequest::ReleaseLease { number: lease_number(&uri)? }).await?;
     Ok(LeaseResponse::of(None))
 }
 
@@ -152,7 +143,7 @@ pub async fn operate(
     operation: Operation,
     (State(admin), Path(id), method, uri): (State<Arc<Admin>>, Path<String>, Method, Uri),
 ) -> Result<Json<Progress>, Failure> {
-    let broker = require_maintenance_level(&admin)?;
+    let broker = admin.started()?;
     let broker_id = BrokerId(id.parse().map_err(|_| Failure::no_broker(&id))?);
 
     // This also refreshes the sizes by which the controller decides.

@@ -6,8 +6,7 @@ use axum::Json;
 use axum::extract::{Path, State};
 use axum::http::{Method, StatusCode, Uri};
 use chronik_base_protocol::ids::BrokerId;
-use chronik_logic_controller::{BrokerRequest, require_level};
-use chronik_logic_data::feature_level::LOSSES_LEVEL;
+use chronik_logic_controller::BrokerRequest;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -47,7 +46,6 @@ pub async fn recopy(
 
     let Parameters { from } = query(&uri)?;
     if let Some(successor) = from.filter(|_| method == Method::POST) {
-        require_level(&image, LOSSES_LEVEL, "Letting a replica lead instead of a fenced one")?;
         if !broker.logs.partition(id).ok_or_else(missing)?.is_fenced() {
             let why = format!(
                 "the replica of {name}-{index} on broker {me} is not fenced, so it needs no other leader"

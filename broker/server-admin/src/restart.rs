@@ -28,7 +28,7 @@ pub struct PreRestartResponse {
     pub reasons: Vec<String>,
     pub blocking_count: usize,
     pub unavoidable_count: usize,
-    /// The brokers that were checked together with it. An older version ignores `?with=`, and lacks this field.
+    /// The brokers that were checked together with it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub with: Vec<i32>,
 }

@@ -195,7 +195,7 @@ fn add_links(api: &mut Routes) {
     call["parameters"] = json!([name]);
     call["requestBody"] = json!({ "content": spec });
 
-    let description = "Cancel the promotion after this many seconds; from feature level 11 on";
+    let description = "Cancel the promotion after this many seconds";
     let timeout = query_parameter("timeout", "integer", description);
     for action @ (last, verb, _) in link::ACTIONS {
         let path = format!("{LINK}/{last}");

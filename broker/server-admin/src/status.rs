@@ -9,8 +9,8 @@ use chronik_base_protocol::ids::BrokerId;
 use chronik_cluster_peer::message::monitoring::{BrokerReport, Filter};
 use chronik_logic_controller::Quorum;
 use chronik_logic_data::balance::BalancePlan;
-use chronik_logic_data::feature_level::SAFE_DEFAULTS_LEVEL;
-use chronik_logic_data::health::{self, BrokerFacts, ClusterFacts, Condition};
+use chronik_logic_data::feature_level::FEATURE_LEVEL;
+use chronik_logic_data::health::{self, BrokerFacts, ClusterFacts};
 use chronik_logic_data::link::status::{Lag, LinkStatus, State as LinkState};
 use chronik_logic_data::metadata::image::NO_LEADER;
 use chronik_logic_data::metadata::{MetadataImage, PartitionImage, TopicImage};
@@ -156,10 +156,7 @@ fn partitions<'a>(image: &'a MetadataImage, silent: &'a Silent) -> impl Iterator
 fn broker_facts(image: &MetadataImage, reports: &[BrokerReport]) -> Vec<BrokerFacts> {
     let facts = image.brokers().values().map(|broker| {
         let report = reports.iter().find(|report| report.broker_id == broker.broker_id.0);
-        // Older versions tell no condition, and the oldest cannot be asked.
-        let has_answered = report.is_some() || image.feature_level() < SAFE_DEFAULTS_LEVEL;
-        let condition = report.and_then(|report| report.condition).unwrap_or(Condition::recorded(broker));
-        BrokerFacts::new(broker, has_answered.then_some(condition))
+        BrokerFacts::new(broker, report.map(|report| report.condition))
     });
     facts.collect()
 }
@@ -181,6 +178,7 @@ fn cluster_facts(
     ClusterFacts {
         has_controller: cluster.controller_id.is_some_and(has_answered),
         voters: Some(quorum.size(image)),
+        feature_levels: health::FeatureLevels { current: image.feature_level(), supported: FEATURE_LEVEL },
         brokers: broker_facts(image, reports),
         offline_partitions: cluster.partitions.offline,
         unknown_partitions,

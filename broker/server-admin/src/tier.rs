@@ -11,7 +11,7 @@ use chronik_base_protocol::ids::{TopicIdPartition, kafka_text};
 use chronik_cluster_peer::message::monitoring::Filter;
 use chronik_cluster_peer::message::monitoring::TierReport;
 use chronik_logic_controller::{BrokerAnswer, BrokerRequest, TierChange, require_level};
-use chronik_logic_data::feature_level::{TIER_LEVEL, TIER_LOSSES_LEVEL};
+use chronik_logic_data::feature_level::TIER_LOSSES_LEVEL;
 use chronik_logic_data::metadata::config::settings;
 use chronik_logic_data::metadata::{MetadataImage, TopicImage};
 use chronik_logic_data::tier::{Loss, LossKind, TierOp, losses};
@@ -243,7 +243,6 @@ pub async fn undelete(
     let broker = admin.started()?;
     let request: UndeleteRequest = parse_body(&body, "the id and the name of a topic")?;
     let image = broker.metadata.image();
-    require_level(&image, TIER_LEVEL, "Tiered storage")?;
     let Some(&topic_id) = image.tier().deleted_topics.keys().find(|id| kafka_text(id.0) == request.id) else {
         let why = format!("the tier has no deleted topic with the id {:?}", request.id);
         return Err(Failure::new(StatusCode::NOT_FOUND, why));

@@ -107,7 +107,7 @@ pub struct ClusterBroker {
     #[serde(default)]
     pub replicas: usize,
     pub rack: Option<String>,
-    /// Its machine (`chronik.placement.node`), if it has started at feature level 11 or later.
+    /// Its machine (`chronik.placement.node`).
     pub node: Option<String>,
     pub disk_uuid: String,
     /// `NAME://host:port` of each advertised listener.

@@ -9,7 +9,6 @@
 #![cfg_attr(not(test), warn(clippy::needless_for_each))]
 
 pub mod api;
-mod api_key;
 pub mod broker;
 pub mod build_info;
 pub mod monitoring;

@@ -8,9 +8,8 @@ use std::path::Path;
 
 use anyhow::{Context, Result};
 use chronik_cluster_quorum::MetadataStore;
+use chronik_logic_controller::BrokerRequest;
 use chronik_logic_controller::security::users::Change;
-use chronik_logic_controller::{BrokerRequest, require_level};
-use chronik_logic_data::feature_level::SECURITY_LEVEL;
 
 /// One line of JSON for each change.
 const FILE: &str = "new-users";
@@ -57,8 +56,6 @@ async fn apply_file(data_dir: &Path, metadata: &MetadataStore, seeds: &[String])
     };
     let changes: Vec<Change> = text.lines().map(serde_json::from_str).collect::<Result<_, _>>()?;
 
-    // An older controller would not understand the request.
-    require_level(&metadata.image(), SECURITY_LEVEL, "Changing users")?;
     let mut users: Vec<String> = changes.iter().map(|change| change.user.clone()).collect();
     users.dedup();
     metadata.request_with_retries(&BrokerRequest::SetUsers(changes), seeds).await?;

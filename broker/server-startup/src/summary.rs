@@ -6,6 +6,7 @@ use std::time::Instant;
 
 use chronik_cluster_monitoring::version;
 use chronik_logic_data::feature_level::FEATURE_LEVEL;
+use chronik_logic_data::health::FeatureLevels;
 use chronik_logic_data::metadata::MetadataImage;
 use chronik_logic_data::metadata::config::overruled_settings;
 use chronik_logic_data::metadata::config::settings;
@@ -94,12 +95,10 @@ fn log_storage(config: &Config, image: &MetadataImage, wal: &WalSetup) {
 
 /// What an administrator should change.
 fn log_advice(config: &Config, image: &MetadataImage) {
-    if image.feature_level() < FEATURE_LEVEL {
-        tracing::info!(
-            "the cluster has feature level {}. `chronik cluster upgrade` raises it to {FEATURE_LEVEL}, \
-             after which older versions cannot run it",
-            image.feature_level()
-        );
+    if let Some(notice) =
+        (FeatureLevels { current: image.feature_level(), supported: FEATURE_LEVEL }).notice()
+    {
+        tracing::info!("{}", notice.message);
     }
     if image.brokers().len() > 1 && config.seeds.is_empty() && config.placement_dir.is_none() {
         tracing::warn!(

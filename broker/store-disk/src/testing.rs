@@ -25,7 +25,7 @@ use chronik_logic_data::log::{ProducerBudget, Until};
 use chronik_logic_data::metadata::{
     ConfigResource, LocalConfig, MetadataDelta, MetadataImage, MetadataRecord, TopicConfig,
 };
-use chronik_logic_data::wal::format::{BLOCK, EntryKind, FILE_HEADER_LEN, FileHeader, file_version_at};
+use chronik_logic_data::wal::format::{BLOCK, EntryKind, FILE_HEADER_LEN, FileHeader, VERSION_WITH_BYPASS};
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
 use tokio::sync::{oneshot, watch};
@@ -129,14 +129,6 @@ impl TestStorage {
     }
 
     pub fn with_sizes(wal_file_bytes: u64, tail_bytes: usize) -> TestStorage {
-        TestStorage::found(FEATURE_LEVEL, wal_file_bytes, tail_bytes)
-    }
-
-    pub fn at_feature_level(level: u16) -> TestStorage {
-        TestStorage::found(level, WAL_FILE_BYTES, TAIL_BYTES)
-    }
-
-    fn found(level: u16, wal_file_bytes: u64, tail_bytes: usize) -> TestStorage {
         let local = LocalConfig { broker_id: BROKER, ..LocalConfig::default() };
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
         let mut storage = TestStorage {
@@ -153,8 +145,10 @@ impl TestStorage {
             runtime,
             may_be_fenced: false,
         };
-        let founding =
-            [MetadataRecord::Cluster { cluster_id: "c".to_string() }, MetadataRecord::FeatureLevel { level }];
+        let founding = [
+            MetadataRecord::Cluster { cluster_id: "c".to_string() },
+            MetadataRecord::FeatureLevel { level: FEATURE_LEVEL },
+        ];
         storage.change(&founding);
         let dir = storage.root.path().join("0");
         fs::create_dir_all(dir.join("data")).unwrap();
@@ -191,10 +185,6 @@ impl TestStorage {
         if let Some(running) = &self.running {
             running.logs.apply(&self.image, &changes);
         }
-    }
-
-    pub fn raise_feature_level(&mut self) {
-        self.change(&[MetadataRecord::FeatureLevel { level: FEATURE_LEVEL }]);
     }
 
     /// Lets all runs of at least this size bypass the write-ahead log.
@@ -604,7 +594,7 @@ impl TestStorage {
             id: disk_uuid,
             file_bytes: self.wal_file_bytes,
             max_files: WAL_FILES,
-            file_version: file_version_at(self.image.feature_level()),
+            file_version: VERSION_WITH_BYPASS,
             engine: Engine::Pwrite,
             mode: ChosenMode::new(FlushMode::Fdatasync, 2, "test"),
             other_modes: Vec::new(),

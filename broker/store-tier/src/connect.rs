@@ -245,7 +245,9 @@ impl Bucket<'_> {
     }
 
     fn google(&self) -> Built {
-        let mut google = GoogleCloudStorageBuilder::new().with_bucket_name(self.name);
+        // Google bills each key of a batch as a request. The library neither retries the keys of a batch, nor reports their statuses.
+        let mut google =
+            GoogleCloudStorageBuilder::new().with_bucket_name(self.name).with_disable_bulk_delete(true);
         if let Some(endpoint) = self.endpoint() {
             google = google.with_base_url(&endpoint);
         }

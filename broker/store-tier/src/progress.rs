@@ -20,6 +20,11 @@ const PIECE_BYTES: usize = 64 << 10;
 /// The maximum number of concurrent uploads. Each takes a connection.
 pub const UPLOADS_MAX: u32 = 32;
 
+tokio::task_local! {
+    /// The progress of the request that the task is polling. The library may send many HTTP requests for it, as for a listing.
+    static WATCHED: Progress;
+}
+
 /// When a request has last advanced, and the longest time for which it had not.
 #[derive(Clone, Debug)]
 pub(crate) struct Progress {
@@ -53,7 +58,7 @@ impl Progress {
 
     /// `None` if the request stalls.
     pub async fn watch<T>(&self, request: impl Future<Output = T>) -> Option<T> {
-        let mut request = std::pin::pin!(request);
+        let mut request = std::pin::pin!(WATCHED.scope(self.clone(), request));
         let deadline = || lock(&self.state).advanced_at + self.limit;
         while Instant::now() < deadline() {
             if let Ok(result) = timeout_at(deadline(), &mut request).await {
@@ -112,6 +117,15 @@ pub(crate) struct WatchedBody(pub Vec<Bytes>, pub Progress);
 pub(crate) struct Transport(pub reqwest::Client);
 
 impl Transport {
+    /// Each successful response counts as progress, even the empty page of a listing.
+    async fn send(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        let response = HttpService::call(&self.0, request).await?;
+        if response.status().is_success() {
+            let _ = WATCHED.try_with(Progress::advance);
+        }
+        Ok(response)
+    }
+
     async fn upload(
         &self,
         request: HttpRequest,
@@ -142,7 +156,7 @@ impl HttpService for Transport {
         Self: 'future,
     {
         let Some(body) = request.extensions_mut().remove() else {
-            return HttpService::call(&self.0, request);
+            return Box::pin(self.send(request));
         };
         // An upload can always be repeated.
         let retriable = |e: reqwest::Error| HttpError::new(HttpErrorKind::Request, e.without_url());

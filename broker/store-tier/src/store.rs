@@ -3,6 +3,7 @@
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
+use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use bytes::{Bytes, BytesMut};
@@ -15,6 +16,7 @@ use object_store::{
     GetOptions, GetResultPayload, ObjectMeta, ObjectStore, ObjectStoreExt, PutOptions, PutPayload,
 };
 use tokio::sync::Semaphore;
+use tokio::time::sleep;
 
 use crate::connect::{Clients, Variables, connect, variables};
 use crate::progress::{Progress, UploadWindow, WatchedBody};
@@ -23,6 +25,7 @@ use crate::{Directory, Location, Settings, StoreMetrics, TierError, owners_key};
 /// The keys in one response to a listing, and in one request to delete.
 const PAGE_KEYS: usize = 1000;
 const PAGE_BYTES: u64 = 400 << 10;
+const DELETE_RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// What a download reserves at most before its bytes have arrived.
 const RESERVED_BYTES_MAX: u64 = 4 << 20;
 
@@ -293,7 +296,16 @@ impl Store {
     pub async fn delete(&self, keys: &[String]) -> Result<(), TierError> {
         for keys in keys.chunks(PAGE_KEYS) {
             let _permit = self.deletions.acquire().await;
-            self.with_fallback(&self.deletes_fall_back, |client| self.delete_page(client, keys)).await?;
+            let delete =
+                || self.with_fallback(&self.deletes_fall_back, |client| self.delete_page(client, keys));
+            match delete().await {
+                // The library retries whole requests, but not a key that fails within a bulk deletion.
+                Err(TierError::Unavailable(_)) => {
+                    sleep(DELETE_RETRY_PAUSE).await;
+                    delete().await?;
+                }
+                result => result?,
+            }
         }
         Ok(())
     }

@@ -12,7 +12,6 @@ use chronik_logic_controller::{
     start_moves, why_replicas_do_not_fit, with_throttle,
 };
 use chronik_logic_data::balance::{BalancePlan, PlannedMove, Usage};
-use chronik_logic_data::feature_level::BALANCE_LEVEL;
 use chronik_logic_data::metadata::MetadataImage;
 use chronik_logic_data::metadata::config::{BalanceMode, settings};
 use chronik_logic_data::units::readable;
@@ -85,7 +84,7 @@ impl Balance {
         loop {
             tokio::time::sleep(CHECK_INTERVAL).await;
             let image = self.metadata.image();
-            let is_useful = image.brokers().len() > 1 && image.feature_level() >= BALANCE_LEVEL;
+            let is_useful = image.brokers().len() > 1;
             let leading = self.metadata.leading_term().filter(|_| is_useful);
 
             // What was measured and planned in another term is out of date.

@@ -25,9 +25,8 @@ use chronik_cluster_monitoring::metrics::BalanceMetrics;
 use chronik_cluster_peer::message::balance::{BalanceRequest, BalanceResponse};
 use chronik_cluster_peer::{PeerRequest, PeerResponse};
 use chronik_cluster_quorum::MetadataStore;
-use chronik_logic_controller::{ControllerError, balance_interval_ms, require_level};
+use chronik_logic_controller::{ControllerError, balance_interval_ms};
 use chronik_logic_data::balance::{FileSystem, LoadReport};
-use chronik_logic_data::feature_level::BALANCE_LEVEL;
 use chronik_logic_data::metadata::MetadataImage;
 use chronik_node_config::Config;
 use chronik_store_disk::capacity::{Capacity, file_system_id};
@@ -90,9 +89,8 @@ impl Balance {
     /// Asks the active controller, which may be this broker.
     ///
     /// # Errors
-    /// If the feature level is too low, or no active controller answers in time.
+    /// If no active controller answers in time.
     pub async fn ask(self: &Arc<Self>, request: BalanceRequest) -> Result<BalanceResponse, ControllerError> {
-        require_level(&self.metadata.image(), BALANCE_LEVEL, "Balancing by bytes and traffic")?;
         let controller =
             self.metadata.leader().ok_or_else(|| unavailable("There is no active controller"))?;
         self.call(controller, request, PLAN_LIMIT).await

@@ -114,7 +114,7 @@ impl Meter {
             capacity_bytes: self.capacities.iter().filter_map(|(_, bytes)| *bytes).max(),
             has_rates: self.partitions.is_empty() || now_ms - first_ms >= WARM_UP_INTERVALS * interval_ms,
             topics: self.by_topic(|average| self.load(average)),
-            led_permille: Some(self.by_topic(|average| (1000.0 * average.led / self.weight).round() as u16)),
+            led_permille: self.by_topic(|average| (1000.0 * average.led / self.weight).round() as u16),
             ..LoadReport::default()
         }
     }

@@ -10,7 +10,6 @@ use chronik_base_protocol::ids::{TopicId, Uuid};
 use chronik_base_threads::lock;
 use chronik_cluster_peer::message::link::ControllerReport;
 use chronik_logic_controller::{expire_promotions, follow_source};
-use chronik_logic_data::feature_level::LINKED_GROUPS_LEVEL;
 use chronik_logic_data::link::status::State;
 use chronik_logic_data::link::{Filters, Findings, Source};
 use chronik_logic_data::metadata::MetadataImage;
@@ -18,7 +17,7 @@ use chronik_logic_data::metadata::link::Link;
 use tokio::time::{Instant, timeout};
 
 use super::deleted_offsets::missing_share_offsets;
-use super::group_notes::{level_note, progress_notes, unread_settings, with_copied_settings};
+use super::group_notes::{progress_notes, unread_settings, with_copied_settings};
 use super::preview::Purpose;
 use super::promotion::Promotion;
 use super::schemas::{self, VoidSchemas};
@@ -183,7 +182,6 @@ impl Rounds {
         let (groups, unread) = groups?;
         report.problems.extend(unread_settings(unread.intersection(&groups.share_groups)));
         report.notes.extend(unread_settings(unread.difference(&groups.share_groups)));
-        report.notes.extend(groups.protocol_notes(self.service.metadata.image().feature_level()));
         if source.topics.contains_key(schemas::TOPIC) {
             self.void_schemas.catch_up(&mut self.source, &topology).await?;
             report.notes.extend(self.void_schemas.notes());
@@ -237,10 +235,6 @@ impl Rounds {
     ) -> Result<(Groups, BTreeSet<String>)> {
         let groups = self.source.groups(topology, filters).await?;
         let image = self.service.metadata.image();
-        if image.feature_level() < LINKED_GROUPS_LEVEL {
-            return Ok((groups, BTreeSet::new()));
-        }
-
         let settings =
             self.source.group_settings(&groups, filters, with_copied_settings(&image, &self.name)).await?;
         source.groups = settings.found;
@@ -257,11 +251,6 @@ impl Rounds {
         report: &mut ControllerReport,
     ) -> Result<()> {
         let image = self.service.metadata.image();
-        if image.feature_level() < LINKED_GROUPS_LEVEL {
-            report.notes.extend(level_note(groups));
-            return Ok(());
-        }
-
         let mut topics: Vec<&str> = image.topics_of_link(&self.name).map(|(topic, _)| &*topic.name).collect();
         topics.sort_unstable();
         let mut copied = self.service.copied_share_groups(&self.name, report).await;

@@ -9,7 +9,6 @@ use chronik_cluster_peer::message::link::{ControllerReport, GroupOffset, LinkReq
 use chronik_logic_coordinators::group::{Answer, Call, GroupPartitions};
 use chronik_logic_coordinators::share::ShareKey;
 use chronik_logic_coordinators::share::state::Shard;
-use chronik_logic_data::feature_level::DELETED_OFFSETS_LEVEL;
 use chronik_logic_data::link::Filters;
 use chronik_logic_data::metadata::MetadataImage;
 
@@ -53,7 +52,7 @@ impl LinkService {
         offsets: &mut SourceOffsets,
     ) -> Result<Option<String>> {
         let image = self.metadata.image();
-        if image.feature_level() < DELETED_OFFSETS_LEVEL || source.spec.groups.is_empty() {
+        if source.spec.groups.is_empty() {
             return Ok(None);
         }
 

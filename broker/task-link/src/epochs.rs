@@ -12,7 +12,6 @@ use std::time::Duration;
 use chronik_base_protocol::ids::Offset;
 use chronik_base_protocol::record_batch::BatchHeader;
 use chronik_logic_controller::{LinkChange, LinkReport};
-use chronik_logic_data::feature_level::LINK_DETAILS_LEVEL;
 use chronik_logic_data::metadata::link::DIVERGED_ADVICE;
 use kafka_protocol::error::ResponseError;
 
@@ -40,7 +39,7 @@ impl Copier {
         let id = copy.partition.id;
         let linked = image.topic_by_id(id.topic_id)?.active_link()?;
         let stored = linked.source_epochs.get(usize::try_from(id.partition).ok()?).copied().unwrap_or(-1);
-        (image.feature_level() >= LINK_DETAILS_LEVEL && stored < leader.epoch).then_some(stored)
+        (stored < leader.epoch).then_some(stored)
     }
 
     /// Checks the copies whose source has a new leader epoch for truncation, and stores the new epoch.

@@ -3,12 +3,11 @@
 use std::collections::BTreeSet;
 
 use chronik_cluster_peer::message::link::GroupOffset;
-use chronik_logic_data::feature_level::LINKED_GROUPS_LEVEL;
 use chronik_logic_data::link::status::{State, some_of};
 use chronik_logic_data::metadata::link::Copied;
 use chronik_logic_data::metadata::{ConfigResource, MetadataImage};
 
-use super::source::{Groups, SourceOffsets};
+use super::source::SourceOffsets;
 
 const DEAD_LETTER_TOPIC: &str = "errors.deadletterqueue.topic.name";
 
@@ -19,14 +18,6 @@ pub(super) fn with_copied_settings(image: &MetadataImage, link: &str) -> BTreeSe
         _ => None,
     });
     groups.collect()
-}
-
-/// Below the feature level for them, share groups are left behind.
-pub(super) fn level_note(groups: &Groups) -> Option<String> {
-    let groups = some_of(groups.share_groups.iter().map(String::as_str));
-    (!groups.is_empty()).then(|| {
-        format!("The progress and the settings of share groups are not copied below feature level {LINKED_GROUPS_LEVEL}: {groups}.")
-    })
 }
 
 /// The advice for groups whose settings the source refuses.

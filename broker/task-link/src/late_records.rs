@@ -9,7 +9,6 @@ use chronik_base_protocol::ids::{LeaderEpoch, Offset, TopicIdPartition};
 use chronik_base_protocol::record_batch::{Batches, Crc, EndMarker};
 use chronik_cluster_peer::message::link::{LinkRequest, LinkResponse};
 use chronik_logic_controller::{Watched, is_watched};
-use chronik_logic_data::feature_level::LINK_DETAILS_LEVEL;
 use chronik_logic_data::link::status::{State, some_of};
 use chronik_logic_data::metadata::link::LinkedTopic;
 use chronik_logic_data::metadata::{MetadataImage, MetadataRecord, TopicImage};
@@ -155,7 +154,7 @@ impl LinkService {
             .topics_of_link(name)
             .filter(|(_, linked)| is_watched(linked) && linked.source_ends.is_empty())
             .collect();
-        if forced.is_empty() || image.feature_level() < LINK_DETAILS_LEVEL {
+        if forced.is_empty() {
             return Vec::new();
         }
 

@@ -15,7 +15,6 @@ use bytes::Bytes;
 use chronik_base_protocol::ids::{Offset, ProducerId};
 use chronik_base_protocol::record_batch::{Batches, Crc};
 use chronik_client::Connection;
-use chronik_logic_data::feature_level::LINK_DETAILS_LEVEL;
 use chronik_logic_data::link::{NewBatches, producers_with_gap, with_aborts};
 use chronik_logic_data::metadata::link::DIVERGED_ADVICE;
 use chronik_store_disk::handle::PartitionHandle;
@@ -85,15 +84,13 @@ pub(super) async fn add_missing_aborts(
     let may_abort = copier.follows_retention || removed.values().all(|start| *start >= data.log_start_offset);
     // A single abort takes the gap's first offset, so the copy cannot pass the gap without it. With several, the copy may
     // pass the gap before all are appended, and later fetches would not show that the others are needed. So they are stored
-    // in the metadata first, which needs `LINK_DETAILS_LEVEL`.
+    // in the metadata first.
     let needs_storing = !removed.is_empty() && aborts.len() > 1;
-    let can_store = copier.metadata.image().feature_level() >= LINK_DETAILS_LEVEL;
-    let is_allowed = may_abort && (can_store || !needs_storing);
 
     // Markers that find no gap among these batches may find one among later ones.
     let has_more = last.next_offset() < data.high_watermark;
     let batches = match with_aborts(&new.bytes, cursor.end, markers) {
-        Some((batches, unplaced)) if is_allowed && (unplaced == 0 || has_more) => batches,
+        Some((batches, unplaced)) if may_abort && (unplaced == 0 || has_more) => batches,
         _ => {
             let why = "the source has removed records and markers before they were copied, and the \
                        outcome of a transaction is unknown";

@@ -6,13 +6,12 @@ use anyhow::Result;
 use chronik_base_protocol::ids::{TopicId, Uuid};
 use chronik_client::Sizes;
 use chronik_logic_controller::{LinkChange, preview_link};
-use chronik_logic_data::feature_level::LINKED_GROUPS_LEVEL;
 use chronik_logic_data::link::status::{Preview, TopicPreview, some_of};
 use chronik_logic_data::link::{Filters, LinkSpec, Source, SourceTopic};
 use chronik_logic_data::security::acl::Policy;
 
 use super::LinkService;
-use super::group_notes::{level_note, unread_settings, with_copied_settings};
+use super::group_notes::{unread_settings, with_copied_settings};
 use super::schemas::{self, VoidSchemas};
 use super::source::{Groups, Offsets, Position, SourceClient, SourceOffsets, Topology};
 
@@ -193,9 +192,7 @@ impl LinkService {
         findings.notes.extend(self.access_notes(&mut client, &source, Purpose::Preview).await);
         findings.notes.extend(source.problems.iter().cloned());
         findings.notes.extend(groups.may_be_incomplete.then(|| Groups::HIDDEN.to_owned()));
-        findings.notes.extend(
-            group_note.into_iter().chain(groups.protocol_notes(self.metadata.image().feature_level())),
-        );
+        findings.notes.extend(group_note);
         // The groups of an existing link count as used already.
         if self.metadata.image().link(name).is_none() {
             let memory = self.groups.memory();
@@ -235,9 +232,6 @@ impl LinkService {
         source: &mut Source,
     ) -> Result<Option<String>> {
         let image = self.metadata.image();
-        if image.feature_level() < LINKED_GROUPS_LEVEL {
-            return Ok(level_note(groups));
-        }
         let settings = client.group_settings(groups, filters, with_copied_settings(&image, name)).await?;
         source.groups = settings.found;
         Ok(unread_settings(settings.unread.iter()))

@@ -11,7 +11,6 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use chronik_base_protocol::ids::Uuid;
-use chronik_logic_data::feature_level::TIER_LEVEL;
 use chronik_logic_data::metadata::config::settings;
 use chronik_logic_data::metadata::tier::TierOwner;
 use chronik_logic_data::metadata::{MetadataImage, MetadataRecord};
@@ -74,16 +73,10 @@ impl Tier {
     /// claimed yet, the active controller takes the next step of claiming it instead.
     ///
     /// # Errors
-    /// If the feature level is too low, the store or the claim fails, the object is missing, or another cluster has
+    /// If the store or the claim fails, the object is missing, or another cluster has
     /// retired this one.
     pub(super) async fn check_owner(&self) -> Result<Claim, Failure> {
         let image = self.metadata.image();
-        if image.feature_level() < TIER_LEVEL {
-            return Err(Failure::Other(format!(
-                "this needs feature level {TIER_LEVEL}: run `chronik cluster upgrade`"
-            )));
-        }
-
         let Some(owner) = image.tier().owner.filter(|owner| owner.is_stored) else {
             if self.metadata.leads() {
                 self.claim(&image).await?;

@@ -4,7 +4,6 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use chronik_base_clock::now_ms;
-use chronik_logic_data::feature_level::BACKUP_DETAILS_LEVEL;
 use chronik_logic_data::link::status::some_of;
 use chronik_logic_data::tier::{Backup, BackupDetails, RecoveryPoints};
 use chronik_store_tier::{BackupKey, backups_key, expired_backups};
@@ -132,8 +131,7 @@ impl Tier {
         let image = self.metadata.image();
         let points = chain.points.as_ref();
         let mut backup = Backup::of(&image, now_ms(), points.and_then(|points| points.oldest_ms(&image)));
-        backup.details = (image.feature_level() >= BACKUP_DETAILS_LEVEL)
-            .then(|| BackupDetails { recovery_points: points.cloned(), name: self.name() });
+        backup.details = Some(BackupDetails { recovery_points: points.cloned(), name: self.name() });
         let token = image.backup_history().map(|history| history.token);
         self.store.add_backup(&self.cluster_id, &backup, token).await?;
 

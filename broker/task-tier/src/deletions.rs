@@ -191,7 +191,6 @@ mod tests {
             lags_ms: BTreeMap::from([(OUTPUT, is_lag_known.then_some(waited_s * 1000))]),
             waited: BTreeMap::from([(OUTPUT, Duration::from_secs(waited_s))]),
             settings: BTreeMap::new(),
-            has_older_brokers: false,
         }
     }
 

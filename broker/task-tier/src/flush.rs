@@ -39,10 +39,7 @@ impl Tier {
                 let Ok(survey) = self.survey(None, flush).await else { return false };
 
                 let mut ages_ms = survey.settings.values().filter_map(|lags| lags.recovery_point_age_ms);
-                // Older brokers mean an upgrade, during which the cluster keeps running anyway.
-                if survey.has_older_brokers
-                    || ages_ms.any(|ms| u128::from(ms) < (survey.started - since).as_millis())
-                {
+                if ages_ms.any(|ms| u128::from(ms) < (survey.started - since).as_millis()) {
                     return true;
                 }
                 sleep(POLL).await;

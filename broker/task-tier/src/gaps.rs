@@ -8,8 +8,7 @@ use std::ops::Range;
 use std::sync::atomic::Ordering;
 
 use chronik_base_protocol::ids::Offset;
-use chronik_logic_controller::require_level;
-use chronik_logic_data::feature_level::{BACKUP_DETAILS_LEVEL, TIER_LOSSES_LEVEL};
+use chronik_logic_data::feature_level::TIER_LOSSES_LEVEL;
 use chronik_logic_data::tier::{Head, Loss, LossKind, ObjectId, TierOp, TierState};
 use chronik_store_disk::partition::tier::Uploadable;
 
@@ -108,9 +107,6 @@ impl PartitionLeader {
 
     /// Uploads must not continue after a gap that the metadata lacks, since consumers would skip it unnoticed.
     async fn record_gap(&self, lost: &Range<Offset>) -> Result<(), Failure> {
-        let what = format!("Leaving out the lost offsets {} to {}", lost.start, lost.end - 1);
-        require_level(&self.tier.metadata.image(), BACKUP_DETAILS_LEVEL, &what)
-            .map_err(|e| Failure::Other(e.message))?;
         self.commit(TierOp::Gap(lost.clone())).await
     }
 

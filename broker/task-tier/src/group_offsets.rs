@@ -83,7 +83,6 @@ mod tests {
             lags_ms: topics.map(|(number, lag_ms, _)| (id(number), lag_ms)).into(),
             waited: topics.map(|(number, _, seconds)| (id(number), Duration::from_secs(seconds))).into(),
             settings: Default::default(),
-            has_older_brokers: false,
         };
         assert_eq!(
             topics_behind(&survey, time, Duration::from_secs(60)),

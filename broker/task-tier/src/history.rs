@@ -8,7 +8,6 @@ use std::sync::Arc;
 
 use chronik_base_protocol::ids::Uuid;
 use chronik_logic_controller::BrokerRequest;
-use chronik_logic_data::feature_level::BACKUP_HISTORY_LEVEL;
 use chronik_logic_data::metadata::tier::{BackupHistory, TierOwner};
 use chronik_logic_data::metadata::{MetadataImage, MetadataRecord};
 use chronik_store_tier::BackupKey;
@@ -27,10 +26,9 @@ pub(super) enum HistoryCheck {
     Foreign(BackupKey),
 }
 
-/// The history that accepts all backups so far; `None` if the feature level has none.
-pub(super) fn next_history(feature_level: u16, offset: u64) -> Option<BackupHistory> {
-    (feature_level >= BACKUP_HISTORY_LEVEL)
-        .then(|| BackupHistory { verified_offset: offset, token: Uuid::new_v4() })
+/// The history that accepts all backups so far.
+pub(super) fn next_history(offset: u64) -> BackupHistory {
+    BackupHistory { verified_offset: offset, token: Uuid::new_v4() }
 }
 
 impl Tier {
@@ -85,7 +83,7 @@ impl Tier {
     /// As the active controller, records the token of the next backup. To be called after [`Tier::own_backups`].
     pub(super) async fn renew_history(&self) -> Result<(), Failure> {
         let record = |image: &MetadataImage| {
-            let history = Some(next_history(image.feature_level(), image.offset())?);
+            let history = Some(next_history(image.offset()));
             Some(MetadataRecord::TierOwner(TierOwner { history, ..image.tier().owner? }))
         };
         Ok(self.metadata.change(|image| Ok((record(image).into_iter().collect(), ()))).await?)

@@ -43,9 +43,8 @@ async fn catch_up(store: &Store, metadata: &MetadataStore, owner: TierOwner) -> 
         };
 
         // The backups of the lost voters are either adopted or abandoned.
-        let level = newer.as_ref().map_or(0, MetadataImage::feature_level).max(image.feature_level());
         let history =
-            if newer.is_some() || !has_store { next_history(level, image.offset()) } else { owner.history };
+            if newer.is_some() || !has_store { Some(next_history(image.offset())) } else { owner.history };
         records.push(MetadataRecord::TierOwner(TierOwner { recovered_from: None, history, ..owner }));
         Ok((records, ()))
     };

@@ -36,8 +36,6 @@ pub(super) struct Survey {
     /// The ages of `lags_ms`. An unknown age is estimated as that of the previous survey plus the time since.
     pub waited: BTreeMap<TopicId, Duration>,
     pub settings: BTreeMap<BrokerId, TopicLags>,
-    /// Whether a broker of an older version has answered, without its settings.
-    pub has_older_brokers: bool,
 }
 
 /// When the brokers that a survey asks upload their waiting records.
@@ -68,13 +66,10 @@ fn topic_lag_ms(
         return None;
     }
 
-    longest(leaders(topic).map(|(leader, _)| match answers.get(&leader)? {
-        UploadLag { by_topic: Some(topics), ms, .. } => {
-            simulated_bug!(OneBrokerDropsBackups if !topics.has_store => return Some(*ms));
-            *topics.counted_ms.get(&topic.id)?
-        }
-        // An older broker gives one lag for all topics.
-        all => Some(all.ms),
+    longest(leaders(topic).map(|(leader, _)| {
+        let lag = answers.get(&leader)?;
+        simulated_bug!(OneBrokerDropsBackups if !lag.by_topic.has_store => return Some(lag.ms));
+        *lag.by_topic.counted_ms.get(&topic.id)?
     }))
 }
 
@@ -120,7 +115,7 @@ pub(super) async fn compare_settings(tier: Arc<Tier>) {
     let mut known: Option<(String, Instant)> = None;
     loop {
         sleep(tier.upload_interval().clamp(Duration::from_secs(2), FAILURE_SHOWN / 2)).await;
-        // Other problems come first, and brokers at a lower feature level may not know the request.
+        // Other problems come first.
         if !tier.may_write() {
             continue;
         }
@@ -177,11 +172,8 @@ impl Tier {
         let image = self.current_image().await?;
 
         // A topic counts if this broker's settings say so, or those of any other.
-        let counted: BTreeSet<&TopicId> = answers
-            .values()
-            .flat_map(|lag| &lag.by_topic)
-            .flat_map(|topics| topics.counted_ms.keys())
-            .collect();
+        let counted: BTreeSet<&TopicId> =
+            answers.values().flat_map(|lag| lag.by_topic.counted_ms.keys()).collect();
         let lags_ms: BTreeMap<_, _> = image
             .topics()
             .filter(|topic| topic.config.tier.has_recovery_point() || counted.contains(&topic.id))
@@ -194,26 +186,24 @@ impl Tier {
             .map(|(id, ms)| (*id, ms.map(Duration::from_millis).or(estimate(id)).unwrap_or_default()))
             .collect();
 
-        let has_older_brokers = answers.values().any(|lag| lag.by_topic.is_none());
-        let settings = answers.into_iter().filter_map(|(id, lag)| Some((id, lag.by_topic?))).collect();
-        Ok(Survey { started, started_ms, image, lags_ms, waited, settings, has_older_brokers })
+        let settings = answers.into_iter().map(|(id, lag)| (id, lag.by_topic)).collect();
+        Ok(Survey { started, started_ms, image, lags_ms, waited, settings })
     }
 
     async fn upload_lag_of(&self, id: BrokerId, offset: u64, flush: Flush) -> Option<UploadLag> {
-        let by_topic = true;
         if id == self.broker_id {
-            return self.upload_lag(offset, by_topic, flush).await;
+            return self.upload_lag(offset, flush).await;
         }
 
-        let request = PeerRequest::UploadLag { offset, by_topic, flush: flush == Flush::Now };
+        let request = PeerRequest::UploadLag { offset, by_topic: true, flush: flush == Flush::Now };
         match self.metadata.peers()?.call_within(ANSWER_LIMIT, id, request).await {
             Ok(PeerResponse::UploadLag(lag)) => lag,
             _ => None,
         }
     }
 
-    /// The upload lag of this broker, once it has the metadata up to `offset`. `None` if it is unknown.
-    pub async fn upload_lag(&self, offset: u64, by_topic: bool, flush: Flush) -> Option<UploadLag> {
+    /// The upload lag of this broker, once it has the metadata up to `offset`. `None` if that takes too long.
+    pub async fn upload_lag(&self, offset: u64, flush: Flush) -> Option<UploadLag> {
         if flush == Flush::Now {
             *lock(&self.flush_requested) = Some(Instant::now());
         }
@@ -233,9 +223,8 @@ impl Tier {
             uncounted: uncounted.iter().map(|topic| topic.id).collect(),
         };
 
-        // An answer by topic shows which lags are unknown. Without that, a single one makes the whole lag unknown.
-        let ms = longest(topics.counted_ms.values().copied().filter(|ms| ms.is_some() || !by_topic))?;
-        Some(UploadLag { ms, offset: self.metadata.image().offset(), by_topic: by_topic.then_some(topics) })
+        let ms = topics.counted_ms.values().flatten().copied().max().unwrap_or(0);
+        Some(UploadLag { ms, offset: self.metadata.image().offset(), by_topic: topics })
     }
 
     /// The largest upload lag among the topic's partitions that this broker leads; `None` if one is unknown.

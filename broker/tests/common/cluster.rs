@@ -26,6 +26,7 @@ pub struct Cluster {
     port: u16,
     /// Those of the next start.
     pub settings: String,
+    pub program: PathBuf,
     is_founded: bool,
 }
 
@@ -56,9 +57,17 @@ impl Cluster {
             root: tempfile::tempdir()?,
             port,
             settings: settings.to_owned(),
+            program: PROGRAM.into(),
             is_founded: false,
         };
         (1..=count).try_for_each(|id| cluster.start(id))?;
+        Ok(cluster)
+    }
+
+    /// Stopped brokers, whose directories `write` puts into the directory that it is given.
+    pub fn stopped(settings: &str, write: impl FnOnce(&Path) -> Result<()>) -> Result<Cluster> {
+        let cluster = Cluster { is_founded: true, ..Cluster::new(0, settings)? };
+        write(cluster.root.path())?;
         Ok(cluster)
     }
 
@@ -82,7 +91,13 @@ impl Cluster {
         }
         std::fs::create_dir_all(self.dir(id))?;
         let (dir, addresses) = (self.dir(id), [port(0, id), port(1, id)].map(address));
-        start_at(Command::new(PROGRAM), &dir, addresses, &(settings + &self.settings), Some(&dir.join("log")))
+        start_at(
+            Command::new(&self.program),
+            &dir,
+            addresses,
+            &(settings + &self.settings),
+            Some(&dir.join("log")),
+        )
     }
 
     /// Starts a broker, and waits until it is ready.

@@ -119,10 +119,12 @@ spec:
     maintenanceWindows:
       {{- toYaml . | nindent 6 }}
     {{- end }}
-  {{- /* The value is absent after `helm upgrade --reuse-values` from a chart that did not have it. */}}
-  {{- if not (dig "enabled" true (default dict .Values.disruptionBudget)) }}
+  {{- if not .Values.disruptionBudget.enabled }}
   disruptionBudget:
     enabled: false
+  {{- end }}
+  {{- if .Values.holdFeatureLevel }}
+  holdFeatureLevel: true
   {{- end }}
   {{- if .Values.paused }}
   paused: true

@@ -1,10 +1,8 @@
-{{- $monitor := .Values.metrics.podMonitor | default dict }}
+{{- $monitor := .Values.metrics.podMonitor }}
 {{- if $monitor.enabled }}
 {{- if .Values.metrics.serviceMonitor.enabled }}
 {{- fail "enable only one of metrics.podMonitor and metrics.serviceMonitor: with both, every pod is scraped twice" }}
 {{- end }}
-{{- $interval := $monitor.interval | default "30s" }}
-{{- $timeout := $monitor.scrapeTimeout | default "10s" }}
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
 metadata:
@@ -25,8 +23,8 @@ spec:
   podMetricsEndpoints:
     - port: http
       path: /metrics
-      interval: {{ $interval }}
-      scrapeTimeout: {{ $timeout }}
+      interval: {{ $monitor.interval }}
+      scrapeTimeout: {{ $monitor.scrapeTimeout }}
       relabelings:
         - targetLabel: job
           replacement: chronik-operator
@@ -45,7 +43,7 @@ metadata:
 spec:
   {{- include "chronik-operator.brokerSelectors" . | nindent 2 }}
   podMetricsEndpoints:
-    - interval: {{ $interval }}
-      scrapeTimeout: {{ $timeout }}
+    - interval: {{ $monitor.interval }}
+      scrapeTimeout: {{ $monitor.scrapeTimeout }}
       {{- include "chronik-operator.brokerEndpoint" "pod" | nindent 6 }}
 {{- end }}

@@ -1,9 +1,8 @@
 {{- if .Values.metrics.prometheusRule.enabled }}
-{{- /* These values are absent after `helm upgrade --reuse-values` from a chart that did not have them. */}}
-{{- $lagSeconds := .Values.metrics.prometheusRule.lagSeconds | default 600 }}
-{{- $diskFreePercent := .Values.metrics.prometheusRule.diskFreePercent | default 10 }}
-{{- $certificateDays := .Values.metrics.prometheusRule.certificateDays | default 14 }}
-{{- $adviceSeconds := .Values.metrics.prometheusRule.adviceSeconds | default 3600 }}
+{{- $lagSeconds := .Values.metrics.prometheusRule.lagSeconds }}
+{{- $diskFreePercent := .Values.metrics.prometheusRule.diskFreePercent }}
+{{- $certificateDays := .Values.metrics.prometheusRule.certificateDays }}
+{{- $adviceSeconds := .Values.metrics.prometheusRule.adviceSeconds }}
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
 metadata:

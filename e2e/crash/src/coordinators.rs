@@ -210,7 +210,7 @@ impl Connection {
             .with_group_id(GroupId(text(group)))
             .with_producer_id(ProducerId(producer.producer_id))
             .with_producer_epoch(producer.epoch)
-            .with_generation_id(-1)
+            .with_generation_id_or_member_epoch(-1)
             .with_topics(vec![topic]);
         retry(|| {
             let response = self.call(&request, if producer.transactions_v2 { 5 } else { 3 })?;

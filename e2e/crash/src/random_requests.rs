@@ -421,7 +421,7 @@ fn commit_in_transaction(s: &mut RandomClient) -> Result<()> {
         .with_group_id(s.group())
         .with_producer_id(ProducerId(s.long()))
         .with_producer_epoch(s.short())
-        .with_generation_id(s.int())
+        .with_generation_id_or_member_epoch(s.int())
         .with_member_id(s.maybe_name().unwrap_or_default())
         .with_group_instance_id(s.maybe_name())
         .with_topics(topics);

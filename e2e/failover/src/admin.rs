@@ -18,7 +18,7 @@ const TOKEN: &str = "failover";
 
 /// Runs commands, and keeps what they print in the file `commands`.
 pub struct Tools {
-    program: PathBuf,
+    pub program: PathBuf,
     token_file: PathBuf,
     log: File,
 }

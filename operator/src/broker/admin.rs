@@ -118,12 +118,9 @@ impl Admin {
         self.for_surveys().get("tier", "/v1/tier").await
     }
 
-    /// The moves that balance the cluster. `None` if the broker's version or the feature level is too old for that.
-    pub async fn balance(self) -> Result<Option<BalancePlan>, AdminError> {
-        match self.for_surveys().get("balance", "/v1/balance").await {
-            Err(AdminError::Refused { status: StatusCode::NOT_FOUND | StatusCode::CONFLICT, .. }) => Ok(None),
-            other => other.map(Some),
-        }
+    /// The moves that balance the cluster.
+    pub async fn balance(self) -> Result<BalancePlan, AdminError> {
+        self.for_surveys().get("balance", "/v1/balance").await
     }
 
     /// Whether the controller's last advice names moves that make no progress.
@@ -136,7 +133,7 @@ impl Admin {
         self.get("pre_restart", &format!("/v1/brokers/{broker}/pre-restart")).await
     }
 
-    /// Whether several brokers can stop at once. An older version checks only the first: see [`SafetyCheck::with`].
+    /// Whether several brokers can stop at once.
     pub async fn pre_restart_with(&self, broker: i32, others: &[i32]) -> Result<SafetyCheck, AdminError> {
         let others = others.iter().map(i32::to_string).collect::<Vec<_>>().join(",");
         self.get("pre_restart", &format!("/v1/brokers/{broker}/pre-restart?with={others}")).await

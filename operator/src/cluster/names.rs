@@ -39,8 +39,6 @@ pub const NEEDS_SHARE: &str = "chronik.io/needs-share";
 pub const RETIRED: &str = "chronik.io/retired";
 /// On the claims of a lost disk, before the first one is deleted: the UIDs of all of them.
 pub const REPLACED_WITH: &str = "chronik.io/replaced-with";
-/// The same from older operators, which never removed it. So it says nothing about the present.
-pub const LOST_WITH: &str = "chronik.io/lost-with";
 /// On the claim of a data volume, until the next pod has a node: the UID of the pod that the operator has deleted.
 pub const STOPPED_POD: &str = "chronik.io/stopped-pod";
 /// On the claim of a data volume: its broker has started on it after losing its disk, and has not caught up yet.

@@ -19,7 +19,7 @@ pub struct Probe {
 struct Health {
     fenced: Vec<i32>,
     is_in_sync: bool,
-    topics_at_risk: Option<Vec<String>>,
+    topics_at_risk: Vec<String>,
 }
 
 impl Health {

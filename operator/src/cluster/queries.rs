@@ -1,13 +1,17 @@
 //! Asks the brokers what only some operations need to know. Each query depends on what was found before.
 
 use chronik_logic_data::balance::BalancePlan;
-use chronik_logic_data::feature_level::{BALANCE_LEVEL, MAINTENANCE_LEVEL};
+use chronik_logic_data::feature_level::SAFE_DEFAULTS_LEVEL;
+use chronik_logic_data::link::status::some_of;
+use chronik_logic_data::metadata::config::UNCLEAN_ELECTION;
 use futures::future::join_all;
 
 use super::copy;
+use super::desired::floor;
 use super::desired::tier::guard;
 use super::interface::{Brokers, Endpoint, Servers};
 use super::observed::facts::Answer;
+use super::plan::BelowFloor;
 use super::plan::{Broker, ConfigVerdict, Input, Lease, Space, Spread};
 use super::snapshot::Snapshot;
 use crate::broker::admin::Maintenance;
@@ -69,7 +73,8 @@ pub async fn planner_input<'a>(
         windows: &spec.rollout.maintenance_windows,
         on_node_lost: &spec.on_node_lost,
         lease: lease.clone(),
-        feature_level: facts.view().map(|view| view.feature_level),
+        has_view: facts.view().is_some(),
+        floor: below_floor(api, snapshot).await,
         has_quorum: facts.has_quorum(),
         under_min_isr: facts.view().map_or(0, |view| view.partitions.under_min_isr),
         widest_topic: widest_topic(api, snapshot, brokers).await,
@@ -115,8 +120,7 @@ async fn lease(api: &impl Brokers, snapshot: &Snapshot) -> Lease {
             Lease::NotNeeded
         };
     };
-    let is_alone = matches!(&view.brokers[..], [only] if !only.draining);
-    if is_alone || view.feature_level < MAINTENANCE_LEVEL {
+    if matches!(&view.brokers[..], [only] if !only.draining) {
         return Lease::NotNeeded;
     }
     match api.lease(&endpoint).await.map(|lease| lease.number.zip(lease.holder)) {
@@ -155,6 +159,28 @@ async fn disk_copy(api: &impl Brokers, snapshot: &Snapshot, brokers: &[Broker]) 
     })
 }
 
+/// What keeps a cluster below the floor of feature levels; `None` if it is not.
+async fn below_floor(api: &impl Brokers, snapshot: &Snapshot) -> Option<BelowFloor> {
+    let level = floor::level_below_floor(&snapshot.facts)?;
+    let obstacle = match floor::obstacle(&snapshot.cluster, &snapshot.facts) {
+        None if level < SAFE_DEFAULTS_LEVEL => unclean_topics(api, snapshot).await.map_err(|e| e.to_string()),
+        obstacle => Ok(obstacle),
+    };
+    Some(BelowFloor { keeps_image: snapshot.kept_image().is_some(), obstacle })
+}
+
+/// Names the topics whose unclean elections would begin to have an effect with a higher feature level.
+async fn unclean_topics(api: &impl Brokers, snapshot: &Snapshot) -> Result<Option<String>, KafkaError> {
+    let topics = api.topics_with_unclean_elections(&servers(snapshot)?).await?;
+    Ok((!topics.is_empty()).then(|| {
+        format!(
+            "{UNCLEAN_ELECTION}=true would then let these topics lose acknowledged records: {}. Set it to false, or \
+             accept that by running `chronik cluster upgrade`",
+            some_of(topics.iter().map(String::as_str))
+        )
+    }))
+}
+
 /// The topic with the highest replication factor. Only queried before a decommission.
 async fn widest_topic(
     api: &impl Brokers,
@@ -179,35 +205,21 @@ async fn spread(api: &impl Brokers, snapshot: &Snapshot, brokers: &[Broker]) -> 
             let plan = if moving > 0 { plan_for_stalls(api, snapshot).await } else { None };
             return Ok(Spread { moving: moving as u64, bytes_left, plan, ..Spread::default() });
         }
-        let plan = balance(api, snapshot).await;
-        let moves = match plan {
-            Some(_) => api.plan_growth(&servers, &factors).await?,
-            None => api.plan_spread(&servers, &factors).await?,
-        };
-        Ok(Spread { moves, plan, ..Spread::default() })
+        let plan = Some(balance(api, snapshot).await);
+        Ok(Spread { moves: api.plan_growth(&servers, &factors).await?, plan, ..Spread::default() })
     };
     Some(read.await.map_err(|e: KafkaError| e.to_string()))
 }
 
-fn knows_sizes(snapshot: &Snapshot) -> bool {
-    snapshot.facts.view().is_some_and(|view| view.feature_level >= BALANCE_LEVEL)
-}
-
-/// The brokers' own plan. `None` if they are too old to make one.
-async fn balance(api: &impl Brokers, snapshot: &Snapshot) -> Answer<BalancePlan> {
-    match snapshot.endpoint() {
-        _ if !knows_sizes(snapshot) => None,
-        Some(endpoint) => api.balance(&endpoint).await.map_err(|e| e.to_string()).transpose(),
-        None => Some(Err(NO_BROKER.to_string())),
-    }
+/// The brokers' own plan.
+async fn balance(api: &impl Brokers, snapshot: &Snapshot) -> Result<BalancePlan, String> {
+    api.balance(&snapshot.endpoint().ok_or(NO_BROKER)?).await.map_err(|e| e.to_string())
 }
 
 /// The brokers' plan if moves are stalled, since it names and withdraws them. Otherwise, planning would only take time.
 async fn plan_for_stalls(api: &impl Brokers, snapshot: &Snapshot) -> Answer<BalancePlan> {
-    let endpoint = snapshot.endpoint().filter(|_| knows_sizes(snapshot))?;
-    // Older brokers refuse the request.
-    match api.has_stalled_moves(&endpoint).await {
-        Ok(true) => balance(api, snapshot).await,
+    match api.has_stalled_moves(&snapshot.endpoint()?).await {
+        Ok(true) => Some(balance(api, snapshot).await),
         Ok(false) | Err(_) => None,
     }
 }
@@ -215,9 +227,6 @@ async fn plan_for_stalls(api: &impl Brokers, snapshot: &Snapshot) -> Answer<Bala
 /// Whether the replicas of the leaving brokers fit on the others. Once a decommission has begun, only the next one is checked.
 async fn space(api: &impl Brokers, snapshot: &Snapshot, brokers: &[Broker]) -> Result<Space, String> {
     let mut space = Space::default();
-    if !knows_sizes(snapshot) {
-        return Ok(space);
-    }
     let endpoint = snapshot.endpoint().ok_or(NO_BROKER)?;
 
     let mut next: Vec<&Broker> = brokers.iter().rev().filter(|b| b.leaving && b.member.is_some()).collect();
@@ -233,7 +242,7 @@ async fn space(api: &impl Brokers, snapshot: &Snapshot, brokers: &[Broker]) -> R
         space.shortage = space.shortage.or(progress.map_err(|e| e.to_string())?.shortage);
     }
     if next.len() > 1 && space.shortage.is_none() {
-        space.loads = balance(api, snapshot).await.transpose()?.unwrap_or_default().brokers;
+        space.loads = balance(api, snapshot).await?.brokers;
     }
     Ok(space)
 }

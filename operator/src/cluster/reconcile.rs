@@ -159,7 +159,6 @@ impl<'a, K: Kubernetes, B: Brokers> Reconciler<'a, K, B> {
 
         let built = objects::build(snapshot)?;
         let checked = checks::run(kubernetes, brokers, snapshot, &built).await?;
-        executor.in_order(&placement::missing_annotations(snapshot, &built)).await?;
         if snapshot.cluster.spec.paused {
             return Ok(self.hold(executor, snapshot, findings, checked).await);
         }

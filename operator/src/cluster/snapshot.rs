@@ -5,6 +5,7 @@ use k8s_openapi::jiff::Timestamp;
 use kube::{Error, ResourceExt};
 
 use super::desired::address::host_port;
+use super::desired::floor;
 use super::interface::{Endpoint, Kubernetes, Servers};
 use super::names::{self, Names};
 use super::observed::facts::{Facts, PodFacts};
@@ -72,7 +73,16 @@ impl Snapshot {
     }
 
     /// The image of the brokers.
-    pub fn image(&self) -> &str {
+    pub fn image(&self) -> String {
+        self.kept_image().unwrap_or_else(|| self.wanted_image().to_string())
+    }
+
+    /// The image that the brokers keep until the cluster has reached the floor of feature levels.
+    pub fn kept_image(&self) -> Option<String> {
+        floor::kept_image(&self.cluster, &self.names, &self.facts, self.wanted_image())
+    }
+
+    fn wanted_image(&self) -> &str {
         self.cluster.spec.image.as_ref().unwrap_or(&self.options.broker_image)
     }
 

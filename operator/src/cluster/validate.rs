@@ -2,11 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use chronik_logic_data::feature_level::MAINTENANCE_LEVEL;
-
 use super::desired::address;
-use super::names::{self, ADMIN_PORT_NAME, CONTAINER, DATA, HOSTNAME_LABEL, Names, PEER_PORT, WAL};
-use super::observed::facts::{Facts, PodFacts};
+use super::names::{self, ADMIN_PORT_NAME, CONTAINER, DATA, HOSTNAME_LABEL, PEER_PORT, WAL};
 use crate::broker::admin::ADMIN_PORT;
 use crate::broker::kafka::{OPERATOR_LISTENER, OPERATOR_PORT};
 use crate::crd::ChronikCluster;
@@ -75,16 +72,6 @@ fn listener_problems(cluster: &ChronikCluster, ids: &BTreeSet<i32>) -> Vec<Strin
         }
     }
     problems
-}
-
-/// Why this image cannot run several brokers, if a broker that runs it says so.
-pub fn image_too_old(cluster: &ChronikCluster, names: &Names, facts: &Facts, image: &str) -> Option<String> {
-    names::brokers(cluster).iter().find_map(|(id, pool)| {
-        let pod = PodFacts::of(facts.pods.get(&names.pod(&pool.name, id))?);
-        let level = facts.answers.get(id)?.identity.as_ref()?.supported_feature_level;
-        (pod.image? == image && level < MAINTENANCE_LEVEL)
-            .then(|| format!("image {image} supports only one broker: set a newer spec.image"))
-    })
 }
 
 fn reserved_names(pool: &Pool) -> Vec<String> {

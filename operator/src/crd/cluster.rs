@@ -177,6 +177,10 @@ pub struct ChronikClusterSpec {
     /// `kubectl chronik rebalance` shows. Auto: they also start them. Applied without a restart. Default: Advise.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub balance: Option<Balance>,
+    /// Keeps the cluster's feature level, so that the brokers can go back to the previous release. Default: the level rises a day
+    /// after all brokers were upgraded.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub hold_feature_level: bool,
     /// Listeners for Kafka clients. At least one must be of type `internal`.
     #[serde(default = "Listener::defaults")]
     #[schemars(length(min = 1, max = 8))]
@@ -348,7 +352,7 @@ pub struct WalProfile {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ack: Option<Ack>,
     /// The share of a disk at its limit that each topic with this profile gets, relative to the other busy topics. By default
-    /// 40 for `low`, 20 for `medium`, 5 for `ultra`, and otherwise 10. Needs feature level 13.
+    /// 40 for `low`, 20 for `medium`, 5 for `ultra`, and otherwise 10.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 1000))]
     pub weight: Option<i64>,

@@ -166,11 +166,9 @@ fn requeue_delay(reason: Reason, resync: Duration) -> Duration {
         | Reason::TooFewInSync
         | Reason::Promoting
         | Reason::SecretMissing => SHORT_DELAY.min(resync),
-        Reason::Refused | Reason::Conflict | Reason::FeatureLevelTooLow => LONG_DELAY.min(resync),
+        Reason::Refused | Reason::Conflict => LONG_DELAY.min(resync),
         // The status has the lag.
-        Reason::Mirroring | Reason::LinkFailing | Reason::SourceMissing | Reason::RestartNeeded => {
-            LONG_DELAY.min(resync)
-        }
+        Reason::Mirroring | Reason::LinkFailing | Reason::SourceMissing => LONG_DELAY.min(resync),
         _ => resync,
     }
 }

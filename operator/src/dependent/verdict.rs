@@ -23,7 +23,6 @@ pub enum Reason {
     Reassigning,
     TooFewBrokers,
     TooFewInSync,
-    FeatureLevelTooLow,
     DeletionProtected,
     ReservedName,
     InvalidRule,
@@ -39,7 +38,6 @@ pub enum Reason {
     Promoted,
     LinkFailing,
     SourceMissing,
-    RestartNeeded,
 }
 
 impl Reason {
@@ -59,7 +57,6 @@ impl Reason {
             Reason::Reassigning => "Reassigning",
             Reason::TooFewBrokers => "TooFewBrokers",
             Reason::TooFewInSync => "TooFewInSync",
-            Reason::FeatureLevelTooLow => "FeatureLevelTooLow",
             Reason::DeletionProtected => "DeletionProtected",
             Reason::ReservedName => "ReservedName",
             Reason::InvalidRule => "InvalidRule",
@@ -75,7 +72,6 @@ impl Reason {
             Reason::Promoted => "Promoted",
             Reason::LinkFailing => "LinkFailing",
             Reason::SourceMissing => "SourceMissing",
-            Reason::RestartNeeded => "RestartNeeded",
         }
     }
 

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use super::Failure;
 use super::source::Source;
-use crate::cluster::names::{LINKS_DIR, LINKS_VOLUME, Names};
+use crate::cluster::names::{LINKS_DIR, Names};
 use crate::context::{Context, merge_params, scoped};
 use crate::crd::{ChronikCluster, ChronikLink, FIELD_MANAGER};
 use crate::dependent::{Reason, Verdict};
@@ -37,22 +37,6 @@ impl<'a> Access<'a> {
         self.set_policy(self.policy(source).await?).await?;
         // Brokers may use an old file until the link is defined without it.
         let Some(properties) = &source.properties else { return Ok(None) };
-
-        let has_volume = |pod: &&Pod| {
-            pod.spec
-                .iter()
-                .flat_map(|spec| spec.volumes.iter().flatten())
-                .any(|volume| volume.name == LINKS_VOLUME)
-        };
-        if let Some(pod) = pods.iter().find(|pod| !has_volume(pod)) {
-            let pod = pod.name_any();
-            let cluster = &self.names.cluster;
-            let why = format!(
-                "the pod {pod} is from an older operator, and cannot get the source's Secret. \
-                 Run `kubectl chronik restart {cluster}`"
-            );
-            return Err(Verdict::new(Reason::RestartNeeded, why).into());
-        }
 
         if self.set_file(Some(ByteString(properties.clone()))).await? {
             self.trigger_reload(pods).await?;

@@ -16,7 +16,6 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt;
 use kube::runtime::events::EventType;
-use reqwest::StatusCode;
 
 use self::access::Access;
 use self::decide::{Change, Removal};
@@ -58,12 +57,6 @@ impl From<ReconcileError> for Failure {
 impl From<AdminError> for Failure {
     fn from(error: AdminError) -> Failure {
         Failure::Reported(match error {
-            AdminError::Refused { status: StatusCode::NOT_FOUND, text, .. } if !text.contains("link") => {
-                Verdict::new(
-                    Reason::FeatureLevelTooLow,
-                    "the brokers are too old for links. Upgrade the cluster",
-                )
-            }
             AdminError::Refused { status, text, .. } if status.is_client_error() => {
                 Verdict::new(Reason::Refused, text)
             }

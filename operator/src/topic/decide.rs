@@ -436,13 +436,6 @@ pub fn rejected(object: &ChronikTopic, action: &Action, refusal: &Refusal) -> Ve
                  or set a lower spec.replicas"
             ),
         ),
-        (
-            Some(ResponseError::UnsupportedVersion),
-            Action::Resize { .. } | Action::Create { .. } | Action::Alter { .. },
-        ) => (
-            Reason::FeatureLevelTooLow,
-            format!("The brokers' version is set by spec.image of the cluster {cluster}"),
-        ),
         _ => return Verdict::new(Reason::Refused, refusal.to_string()),
     };
     let cause = refusal.message.as_deref().unwrap_or(&refusal.what).trim_end_matches('.');

@@ -35,6 +35,11 @@
       metadata:
         annotations:
           chronik.io/config-hash: 558e047fb505813c
+          chronik.io/image: registry.example.org/chronik:1
+          chronik.io/service-account-hash: 08f44b07b5901a25
+          chronik.io/spec-hash: a3f61e8b5051961f
+          chronik.io/template-version: '7'
+          kubectl.kubernetes.io/default-container: broker
           note: x
         labels:
           app.kubernetes.io/component: broker
@@ -66,6 +71,18 @@
             valueFrom:
               fieldRef:
                 fieldPath: metadata.labels['apps.kubernetes.io/pod-index']
+          - name: CHRONIK_PLACEMENT_NODE
+            valueFrom:
+              fieldRef:
+                fieldPath: spec.nodeName
+          - name: CHRONIK_WAL_DIR
+            value: /var/lib/chronik-wal/wal
+          - name: CHRONIK_ADMIN_TOKEN_FILE
+            value: /etc/chronik/admin/token
+          - name: CHRONIK_PEER_LISTENER
+            value: 0.0.0.0:9645
+          - name: CHRONIK_PEER_ADVERTISED
+            value: demo-nvme-$(CHRONIK_BROKER_ID).demo-brokers.shop.svc.cluster.local:9645
           image: registry.example.org/chronik:1
           imagePullPolicy: Always
           livenessProbe:
@@ -86,12 +103,14 @@
           - containerPort: 9644
             name: admin
             protocol: TCP
+          - containerPort: 9645
+            protocol: TCP
           readinessProbe:
-            failureThreshold: 2
+            failureThreshold: 3
             httpGet:
-              path: /readyz
+              path: /readyz?wait
               port: admin
-            periodSeconds: 2
+            periodSeconds: 1
             timeoutSeconds: 2
           resources:
             limits:
@@ -120,8 +139,9 @@
           - mountPath: /etc/chronik/placement
             name: placement
             readOnly: true
-          - mountPath: /tmp
-            name: tmp
+          - mountPath: /etc/chronik/link-sources
+            name: chronik-link-sources
+            readOnly: true
         enableServiceLinks: false
         imagePullSecrets:
         - name: pull
@@ -166,11 +186,17 @@
             - fieldRef:
                 fieldPath: metadata.annotations['chronik.io/bootstrap']
               path: bootstrap
+            - fieldRef:
+                fieldPath: metadata.annotations['chronik.io/expected-brokers']
+              path: expected-brokers
+            - fieldRef:
+                fieldPath: metadata.annotations['chronik.io/peers']
+              path: peers
           name: placement
-        - emptyDir:
-            medium: Memory
-            sizeLimit: 16Mi
-          name: tmp
+        - name: chronik-link-sources
+          secret:
+            optional: true
+            secretName: demo-link-sources
     updateStrategy:
       type: OnDelete
     volumeClaimTemplates:
@@ -178,6 +204,8 @@
       kind: PersistentVolumeClaim
       metadata:
         annotations:
+          argocd.argoproj.io/compare-options: IgnoreExtraneous
+          argocd.argoproj.io/sync-options: Prune=false,Delete=false
           chronik.io/cluster-id: AAAAAAAAAAAAAAAAAAAAAA
         labels:
           app.kubernetes.io/component: broker
@@ -198,6 +226,8 @@
       kind: PersistentVolumeClaim
       metadata:
         annotations:
+          argocd.argoproj.io/compare-options: IgnoreExtraneous
+          argocd.argoproj.io/sync-options: Prune=false,Delete=false
           chronik.io/cluster-id: AAAAAAAAAAAAAAAAAAAAAA
         labels:
           app.kubernetes.io/component: broker

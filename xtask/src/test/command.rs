@@ -28,16 +28,27 @@ pub struct Shell<'a> {
     /// Put before each line of output, to tell apart steps that run at the same time.
     prefix: String,
     processor_time: Cell<Duration>,
+    skipped: Cell<Option<&'static str>>,
 }
 
 impl<'a> Shell<'a> {
     pub fn new(root: &'a Path, level: Level, prefix: String) -> Shell<'a> {
-        Shell { root, level, prefix, processor_time: Cell::default() }
+        Shell { root, level, prefix, processor_time: Cell::default(), skipped: Cell::default() }
     }
 
     /// Of all commands so far, and of the processes that they waited for.
     pub fn processor_time(&self) -> Duration {
         self.processor_time.get()
+    }
+
+    /// Records that the step leaves out a check, which the summary then shows.
+    pub fn skip(&self, what: &'static str) {
+        self.say(&format!("SKIPPED {what}"));
+        self.skipped.set(Some(what));
+    }
+
+    pub fn skipped(&self) -> Option<&'static str> {
+        self.skipped.get()
     }
 
     pub fn say(&self, line: &str) {

@@ -43,6 +43,8 @@ pub struct Outcome {
     pub step: &'static Step,
     pub time: Duration,
     pub processor_time: Duration,
+    /// What the step has left out.
+    pub skipped: Option<&'static str>,
     pub error: Option<Error>,
 }
 
@@ -72,6 +74,7 @@ pub fn run_all(root: &Path, steps: &[&'static Step], level: Level) -> Vec<Outcom
                         step,
                         time: Duration::ZERO,
                         processor_time: Duration::ZERO,
+                        skipped: None,
                         error,
                     });
                     continue;
@@ -89,7 +92,8 @@ pub fn run_all(root: &Path, steps: &[&'static Step], level: Level) -> Vec<Outcom
                     let run = AssertUnwindSafe(|| (step.run)(&shell));
                     let error = catch_unwind(run).unwrap_or_else(|_| bail!("the step panicked")).err();
                     let (time, processor_time) = (begun.elapsed(), shell.processor_time());
-                    let _ = ended.send((at, Outcome { step, time, processor_time, error }));
+                    let _ = ended
+                        .send((at, Outcome { step, time, processor_time, skipped: shell.skipped(), error }));
                 });
             }
             if !states.contains(&State::Running) {

@@ -159,7 +159,8 @@ fn lints(shell: &Shell<'_>) -> Result<()> {
     xtask(shell, &["charts", "--check"])
 }
 
-/// The advisory database is fetched from its repository. Where that cannot be reached, the rest is checked.
+/// The advisory database is fetched from its repository. Where that cannot be reached, only the rest is checked,
+/// unless `CHRONIK_ADVISORIES` is `required`, as it is for releases.
 fn deny(shell: &Shell<'_>) -> Result<()> {
     let program = CARGO_DENY.program(shell.root)?;
     shell.run(Command::new(&program).args(["check", "bans", "licenses", "sources"]))?;
@@ -169,7 +170,12 @@ fn deny(shell: &Shell<'_>) -> Result<()> {
     }
     let said = String::from_utf8_lossy(&advisories.stderr);
     if said.contains("failed to fetch advisory database") || said.contains("failed to clone") {
-        shell.say("advisories: not checked, their database cannot be fetched from here");
+        let is_required = std::env::var("CHRONIK_ADVISORIES").is_ok_and(|value| value == "required");
+        anyhow::ensure!(
+            !is_required,
+            "the advisories must be checked, but their database cannot be fetched:\n{said}"
+        );
+        shell.skip("the advisories, whose database cannot be fetched");
         return Ok(());
     }
     bail!("advisories:\n{said}")

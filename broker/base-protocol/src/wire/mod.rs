@@ -1,6 +1,5 @@
-//! The bytes of a connection: split into frames, checked, and decoded where the codec crate cannot.
+//! The bytes of a connection: split into frames, and checked before the codec crate decodes them.
 
-pub mod flexible;
 pub mod frame;
 pub mod guard;
 pub mod streams;

@@ -26,8 +26,9 @@ use kafka_protocol::messages::{
     OffsetForLeaderEpochRequest, ProduceRequest, PushTelemetryRequest, ReadShareGroupStateRequest,
     ReadShareGroupStateSummaryRequest, RemoveRaftVoterRequest, RenewDelegationTokenRequest,
     SaslAuthenticateRequest, SaslHandshakeRequest, ShareAcknowledgeRequest, ShareFetchRequest,
-    ShareGroupDescribeRequest, ShareGroupHeartbeatRequest, SyncGroupRequest, TxnOffsetCommitRequest,
-    UnregisterBrokerRequest, UpdateFeaturesRequest, WriteShareGroupStateRequest, WriteTxnMarkersRequest,
+    ShareGroupDescribeRequest, ShareGroupHeartbeatRequest, StreamsGroupTopologyDescriptionUpdateRequest,
+    SyncGroupRequest, TxnOffsetCommitRequest, UnregisterBrokerRequest, UnregisterControllerRequest,
+    UpdateFeaturesRequest, WriteShareGroupStateRequest, WriteTxnMarkersRequest,
 };
 use kafka_protocol::protocol::{Encodable, Request, VersionRange};
 
@@ -142,5 +143,7 @@ pub fn rows() -> Vec<Row> {
         row::<DescribeShareGroupOffsetsRequest>(),
         row::<AlterShareGroupOffsetsRequest>(),
         row::<DeleteShareGroupOffsetsRequest>(),
+        row::<StreamsGroupTopologyDescriptionUpdateRequest>(),
+        row::<UnregisterControllerRequest>(),
     ]
 }

@@ -7,7 +7,6 @@ use chronik_base_protocol::ids::{BrokerId, LeaderEpoch, TopicIdPartition};
 use chronik_base_threads::lock;
 use chronik_cluster_peer::{PeerRequest, PeerResponse};
 use chronik_cluster_quorum::MetadataStore;
-use chronik_logic_data::feature_level::LOSSES_LEVEL;
 use futures::future::join_all;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -67,7 +66,7 @@ impl LeaderCheck {
         let image = self.metadata.image();
         let Some(partition) = image.partition(id) else { return Vec::new() };
 
-        let peers = self.metadata.peers().filter(|_| image.feature_level() >= LOSSES_LEVEL);
+        let peers = self.metadata.peers();
         let unless_confirming = async |follower: BrokerId| {
             let Some(peers) = peers else { return Some(follower) };
             match peers.call_within(FOLLOWER_LIMIT, follower, PeerRequest::LeaderEpoch(id)).await {

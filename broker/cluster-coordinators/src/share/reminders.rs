@@ -10,7 +10,6 @@ use chronik_cluster_peer::PeerRequest;
 use chronik_cluster_peer::message::share::ShareRequest;
 use chronik_logic_coordinators::share::ShareKey;
 use chronik_logic_coordinators::share::state::Shard;
-use chronik_logic_data::feature_level::REMINDERS_LEVEL;
 use tokio::time::sleep;
 
 use super::Shares;
@@ -37,7 +36,7 @@ pub(super) async fn run(shares: Weak<Shares>) {
         }
 
         shares.open_led(&by_leader.remove(&shares.broker_id).unwrap_or_default());
-        let Some(peers) = shares.metadata.peers().filter(|_| image.feature_level() >= REMINDERS_LEVEL) else {
+        let Some(peers) = shares.metadata.peers() else {
             continue;
         };
         for (leader, keys) in by_leader.iter().filter(|(leader, _)| image.broker(**leader).is_some()) {

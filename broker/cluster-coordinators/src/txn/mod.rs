@@ -416,11 +416,6 @@ impl Machine for Shard {
         Shard::replay_at(self, at_ms, key, value)
     }
 
-    fn metadata(&mut self, _: Now, image: Arc<MetadataImage>) -> Outcome<Shard> {
-        self.set_feature_level(image.feature_level());
-        Outcome::default()
-    }
-
     fn loaded(&mut self, now: Now) -> Outcome<Shard> {
         let mut loaded = outcome(Shard::loaded(self, now));
         simulated_bug!(MarkersForgotten => loaded.effects.clear());

@@ -25,7 +25,7 @@ prop_compose! {
     fn fetch()(
         (epoch, last_epoch, copy_of, is_full) in any::<(i32, Option<i32>, Option<u64>, bool)>(),
         [from, flushed, log_start] in [offset(), offset(), offset()],
-        high_watermark in option::of(offset()),
+        high_watermark in offset(),
     ) -> Fetch {
         let (leader_epoch, last_epoch) = (LeaderEpoch(epoch), last_epoch.map(LeaderEpoch));
         Fetch { leader_epoch, from, last_epoch, flushed, log_start, high_watermark, copy_of, is_full }

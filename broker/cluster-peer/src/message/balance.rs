@@ -13,7 +13,7 @@ pub enum BalanceRequest {
     /// A new plan, on fresh reports.
     Plan {
         includes_manual: bool,
-        /// The throttle to plan with instead of the cluster's, in bytes per second. From feature level 13 on.
+        /// The throttle to plan with instead of the cluster's, in bytes per second.
         #[serde(default)]
         throttle: Option<u64>,
     },

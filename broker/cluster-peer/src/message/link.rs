@@ -15,15 +15,15 @@ pub enum LinkRequest {
     Check(Box<LinkSpec>),
     /// Answered once the broker has the metadata up to `offset`.
     Progress { link: String, offset: u64 },
-    /// For the coordinator of these groups. From feature level 11 on, the offset -1 deletes a copied one.
+    /// For the coordinator of these groups. The offset -1 deletes a copied one.
     CopyOffsets(Vec<GroupOffsets>),
-    /// Which offsets the broker's coordinators have from this link. From feature level 11 on.
+    /// Which offsets the broker's coordinators have from this link.
     ListCopied(String),
-    /// Where the records from this link end in promoted partitions. From feature level 11 on.
+    /// Where the records from this link end in promoted partitions.
     CopiedEnds(String),
-    /// Like `CopyOffsets`, for the start offsets of share groups. From feature level 13 on.
+    /// Like `CopyOffsets`, for the start offsets of share groups.
     CopyShareOffsets(Vec<GroupOffsets>),
-    /// Like `ListCopied`, for share groups. From feature level 13 on.
+    /// Like `ListCopied`, for share groups.
     ListCopiedShares(String),
 }
 

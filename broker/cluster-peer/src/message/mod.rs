@@ -64,42 +64,40 @@ pub enum PeerRequest {
     CatchUp(CatchUpRequest),
     /// For coordinators of transactional ids, and leaders of partitions.
     Transactions(TransactionBatch),
-    /// For coordinators of transactional ids, after an unclean election or an accepted loss. From feature level 14 on.
+    /// For coordinators of transactional ids, after an unclean election or an accepted loss.
     Inquiry(Inquiry),
-    /// Asks for a partition's leader epoch in the broker's metadata. From feature level 14 on.
+    /// Asks for a partition's leader epoch in the broker's metadata.
     LeaderEpoch(TopicIdPartition),
-    /// Asks for the sizes of the broker's replicas. From feature level 3 on.
+    /// Asks for the sizes of the broker's replicas.
     Sizes(Vec<TopicIdPartition>),
-    /// A damaged replica asks for records. From feature level 3 on.
+    /// A damaged replica asks for records.
     Repair(RepairRequest),
-    /// Asks for the logs of partitions that have no leader in these epochs. From feature level 7 on.
+    /// Asks for the logs of partitions that have no leader in these epochs.
     LogReports(Vec<(TopicIdPartition, LeaderEpoch)>),
-    /// A group coordinator asks a leader about the records after committed offsets, for the consumer lag. From feature
-    /// level 6 on.
+    /// A group coordinator asks a leader about the records after committed offsets, for the consumer lag.
     Unread(Vec<UnreadRequest>),
-    /// Asks for the broker's part of the status page. From feature level 6 on.
+    /// Asks for the broker's part of the status page.
     Report,
-    /// Like `Report`, with only some topics and groups. From feature level 13 on.
+    /// Like `Report`, with only some topics and groups.
     FilteredReport(Filter),
-    /// Asks a group's coordinator for one page of its details. From feature level 13 on.
+    /// Asks a group's coordinator for one page of its details.
     Group { id: String, page: usize },
-    /// Asks how far the broker's uploads lag, once it has the metadata up to `offset`. From feature level 8 on.
+    /// Asks how far the broker's uploads lag, once it has the metadata up to `offset`.
     UploadLag {
         offset: u64,
-        #[serde(default)]
+        /// Always true. Without it, 0.3.0 would not answer for each topic.
         by_topic: bool,
         /// The sender is stopping, and waits for all uploads.
         #[serde(default)]
         flush: bool,
     },
-    /// For cluster links. From feature level 9 on.
+    /// For cluster links.
     Link(LinkRequest),
-    /// For share groups. From feature level 10 on.
+    /// For share groups.
     Share(ShareRequest),
-    /// For balancing. From feature level 11 on.
+    /// For balancing.
     Balance(BalanceRequest),
-    /// Asks for a part of a metadata snapshot that contains the entry `index`. Sent at any feature level, on a connection of its
-    /// own, which an older version closes: the broker that asks could not start otherwise.
+    /// Asks for a part of a metadata snapshot that contains the entry `index`. Sent on a connection of its own.
     Snapshot { index: u64, offset: usize },
 }
 
@@ -212,7 +210,7 @@ pub struct Relayed {
     /// The address of the client, and the listener that it is connected to.
     pub client: SocketAddr,
     pub listener: String,
-    /// Who the client is, and how its broker's authorizer judges it. Older versions neither send nor read these.
+    /// Who the client is, and how its broker's authorizer judges it.
     pub user: Option<String>,
     pub standing: Option<Standing>,
     pub body: Blob,

@@ -58,10 +58,8 @@ pub struct UploadLag {
     pub ms: u64,
     /// The offset of the metadata that has the commits of all other records.
     pub offset: u64,
-    /// The lag of each topic, if the request has asked for it. `ms` then leaves out the topics whose lag is unknown.
-    /// Older brokers do not send it.
-    #[serde(default)]
-    pub by_topic: Option<TopicLags>,
+    /// The lag of each topic. `ms` leaves out the topics whose lag is unknown.
+    pub by_topic: TopicLags,
 }
 
 /// The upload lag of each topic, according to one broker's own tier settings, which may differ from those of other brokers.
@@ -128,15 +126,12 @@ pub struct BrokerReport {
     /// Whether producers or followers wait for its disk for much of the time.
     #[serde(default)]
     pub is_disk_saturated: bool,
-    /// Null if the broker runs an older version.
-    #[serde(default)]
-    pub condition: Option<Condition>,
+    pub condition: Condition,
     pub disks: Vec<DiskSpace>,
     /// Of the first thousand topics, those with replicas on this broker.
     pub topics: Vec<TopicReport>,
-    /// The sums over all topics that match the filter. Null if the broker runs an older version.
-    #[serde(default)]
-    pub traffic: Option<TrafficReport>,
+    /// The sums over all topics that match the filter.
+    pub traffic: TrafficReport,
     /// The 200 groups of this coordinator with the greatest lag.
     pub groups: Vec<GroupReport>,
     /// How many others it has.
@@ -146,9 +141,7 @@ pub struct BrokerReport {
     /// Null without a tier.
     #[serde(default)]
     pub tier: Option<TierReport>,
-    /// Null if the broker runs an older version.
-    #[serde(default)]
-    pub wal: Option<WalReport>,
+    pub wal: WalReport,
 }
 
 /// How the write-ahead log for records is written. The counters are those of `/metrics`.
@@ -159,9 +152,7 @@ pub struct WalReport {
     pub in_flight: usize,
     pub mode_reason: String,
     pub groups: u64,
-    /// Older versions do not report it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub io_uring_groups: Option<u64>,
+    pub io_uring_groups: u64,
     pub delayed_for_workers: u64,
     pub delayed_for_producers: u64,
     #[serde(default)]

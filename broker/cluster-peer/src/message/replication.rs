@@ -17,7 +17,7 @@ pub struct ReplicateRequest {
     pub number: u64,
     /// The follower's incarnation.
     pub broker_epoch: BrokerEpoch,
-    /// The replica fetcher that sends the request. Each has its own sessions. There are several only from feature level 11 on.
+    /// The replica fetcher that sends the request. Each has its own sessions.
     #[serde(default, skip_serializing_if = "Fetcher::is_only_one")]
     pub fetcher: Fetcher,
     /// Partitions of which the leader shall send the records, from here on.

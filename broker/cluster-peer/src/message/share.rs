@@ -12,6 +12,6 @@ pub enum ShareRequest {
     State(i32, Vec<StateRequest>),
     /// A batch for the leader of a dead-letter topic's partition.
     DeadLetters(TopicIdPartition, Blob),
-    /// For the leader of these share-partitions, whose dead letters wait. From feature level 11 on.
+    /// For the leader of these share-partitions, whose dead letters wait.
     Open(Vec<ShareKey>),
 }

@@ -3,7 +3,6 @@
 
 use chronik_base_protocol::ids::{LeaderEpoch, TopicId, Uuid};
 use chronik_logic_coordinators::txn::Producer;
-use chronik_logic_data::feature_level::INTEGRITY_LEVEL;
 use chronik_logic_data::log::{EndMarker, NotAborted, Transactor};
 use chronik_logic_data::metadata::MetadataImage;
 use serde::{Deserialize, Serialize};
@@ -41,10 +40,10 @@ pub enum TransactionRequest {
         partition: i32,
         leader_epoch: LeaderEpoch,
     },
-    /// `Include`, from [`INTEGRITY_LEVEL`] on. A coordinator that still knows a deleted topic of the same name would send
+    /// `Include`, as it is sent to another broker. A coordinator that still knows a deleted topic of the same name would send
     /// the marker there, or none at all, and the transaction would stay open in the new one.
     IncludeById { transactional_id: String, producer: Producer, partitions: Vec<(TopicId, i32)>, add: bool },
-    /// `End`, from [`INTEGRITY_LEVEL`] on. A broker that still leads a deleted topic of the same name must not take the marker.
+    /// `End`, as it is sent to another broker. A broker that still leads a deleted topic of the same name must not take the marker.
     EndById {
         marker: EndMarker,
         /// Whether each transaction of this producer has its own epoch (KIP-890).
@@ -66,12 +65,11 @@ impl TransactionRequest {
         }
     }
 
-    /// The same request with the ids of its topics, if all brokers understand that.
+    /// The same request with the ids of its topics.
     pub fn by_id(self, image: &MetadataImage) -> TransactionRequest {
         // No broker knows the id that stands for a topic which was deleted just now.
         let id_of = |name: &str| image.topic(name).map_or(TopicId(Uuid::nil()), |topic| topic.id);
         match self {
-            _ if image.feature_level() < INTEGRITY_LEVEL => self,
             TransactionRequest::Include { transactional_id, producer, partitions, add } => {
                 let partitions = partitions.iter().map(|(topic, index)| (id_of(topic), *index)).collect();
                 TransactionRequest::IncludeById { transactional_id, producer, partitions, add }

@@ -5,6 +5,7 @@
 
 mod evacuation;
 mod lease;
+mod level;
 mod probes;
 #[cfg(test)]
 mod tests;
@@ -21,7 +22,6 @@ use chronik_cluster_peer::{Part, PeerRequest, PeerResponse, Peers, Service, Serv
 use chronik_logic_controller::{
     ControllerError, DiskDelay, HEARTBEAT_MS, Heartbeat, HeartbeatAnswer, Phase, Registration, Sessions,
 };
-use chronik_logic_data::feature_level::FEATURE_LEVEL;
 use chronik_logic_data::metadata::{Impairment, MetadataImage, MetadataRecord};
 use chronik_logic_data::simulated_bug;
 use kafka_protocol::error::ResponseError;
@@ -114,6 +114,7 @@ impl Controller {
             unreachable: watch::Sender::default(),
         });
         metadata.control().spawn(lease::expire(Arc::downgrade(&metadata)));
+        metadata.control().spawn(level::raise_when_due(Arc::downgrade(&controller)));
 
         // A broker without a peer listener is alone, and needs no heartbeats.
         let Some(peers) = metadata.peers().cloned() else { return controller };
@@ -365,7 +366,7 @@ impl Controller {
             broker_epoch,
             metadata_offset,
             phase,
-            feature_level: FEATURE_LEVEL,
+            feature_level: self.metadata.image().local().newest_level(),
             disk: *self.disk.borrow(),
             unreachable: self.unreachable.borrow().clone(),
         };

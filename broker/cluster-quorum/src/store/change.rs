@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use chronik_cluster_peer::message::raft::{Applied, Batch, TypeConfig};
 use chronik_logic_controller::ControllerError;
-use chronik_logic_data::feature_level::SEVERAL_BROKERS_LEVEL;
 use chronik_logic_data::metadata::{MetadataDelta, MetadataImage, MetadataRecord, batches};
 use chronik_logic_data::simulated_bug;
 use kafka_protocol::error::ResponseError;
@@ -78,13 +77,8 @@ impl MetadataStore {
 
             self.check(&image, &records)?;
             // `batches` splits a large decision, and marks each batch with `term`, so that it is skipped if it gets into the
-            // log in another term. Lower feature levels do not have these marks.
-            let batches = if image.feature_level() >= SEVERAL_BROKERS_LEVEL {
-                batches(term, &records)
-            } else {
-                vec![records]
-            };
-            let (applied, offset) = self.write(deciding, batches).await?;
+            // log in another term.
+            let (applied, offset) = self.write(deciding, batches(term, &records)).await?;
             match applied {
                 Applied::Whole => {
                     self.maybe_snapshot().await;

@@ -6,6 +6,7 @@
 mod change;
 pub(crate) mod exclusion;
 mod leadership;
+mod migration;
 mod open;
 mod raft_messages;
 mod requests;
@@ -22,6 +23,7 @@ use chronik_cluster_peer::Peers;
 use chronik_cluster_peer::message::raft::{NodeId, Vote, broker_id as broker_id_of};
 use chronik_logic_controller::{ControllerError, ProducerIdBlock, Registration};
 use chronik_logic_data::balance::Usage;
+use chronik_logic_data::feature_level::{FLOOR_LEVEL, PREVIOUS_RELEASE};
 use chronik_logic_data::metadata::tier::Restore;
 use chronik_logic_data::metadata::{LocalConfig, MetadataImage};
 pub(super) use exclusion::{is_former, is_gone};
@@ -111,6 +113,13 @@ pub enum QuorumError {
          listener: set chronik.peer.listener"
     )]
     NoPeerListener { voters: String },
+    #[error(
+        "the cluster has feature level {level}, and broker {older} runs an older version, but this version can \
+         run beside older ones only at level {FLOOR_LEVEL}. Start this broker with {PREVIOUS_RELEASE}, and run \
+         `chronik cluster upgrade` of {PREVIOUS_RELEASE} when all brokers have that version. Or stop all brokers, \
+         and start them with this version"
+    )]
+    BelowFloor { level: u16, older: BrokerId },
     #[error("the cluster does not accept this broker any more: {0}")]
     Excluded(String),
     #[error(transparent)]

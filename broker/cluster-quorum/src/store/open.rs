@@ -12,7 +12,6 @@ use chronik_cluster_peer::message::raft::{Membership, NodeId, Voter, broker_id a
 use chronik_cluster_peer::{PEER_LISTENER, Part, Peers};
 use chronik_logic_controller::{BrokerAnswer, BrokerRequest, ProducerIdBlock};
 use chronik_logic_data::balance::Usage;
-use chronik_logic_data::feature_level::FEATURE_LEVEL;
 use chronik_logic_data::metadata::{Listener, LocalConfig, MetadataImage, MetadataLimits, MetadataRecord};
 use openraft::async_runtime::WatchReceiver;
 use openraft::{Config, SnapshotPolicy};
@@ -35,7 +34,7 @@ use crate::{Raft, election, members, missing_snapshot};
 const LEAD_TIMEOUT: Duration = Duration::from_secs(30);
 /// A starting broker announces itself: it connects to the others, so that they learn its address. This is the longest that
 /// it waits for one announcement.
-const ANNOUNCE: Duration = Duration::from_millis(500);
+pub(super) const ANNOUNCE: Duration = Duration::from_millis(500);
 /// The pause between the announcements that are made while a request waits for its answer.
 const ANNOUNCE_AGAIN: Duration = Duration::from_secs(5);
 /// A part of a snapshot must be answered within this time, and the last part when the snapshot is installed.
@@ -63,7 +62,7 @@ fn check_member(membership: &Membership, options: &QuorumOptions) -> Result<(), 
     }
 }
 
-fn failed(e: impl ToString) -> QuorumError {
+pub(super) fn failed(e: impl ToString) -> QuorumError {
     QuorumError::Failed(e.to_string())
 }
 
@@ -266,7 +265,7 @@ impl MetadataStore {
         Ok(store)
     }
 
-    /// Waits until the image has all that was committed, and the log has space.
+    /// Waits until the image has all that was committed, the log has space, and this version can run at the feature level.
     async fn become_ready(self: &Arc<Self>, options: &QuorumOptions, role: Role) -> Result<(), QuorumError> {
         match role {
             Role::Founder | Role::OnlyVoter => self.lead(options, role).await?,
@@ -281,6 +280,7 @@ impl MetadataStore {
         if self.wal.is_short_of_files() {
             self.release_files().await?;
         }
+        self.reach_floor(&options.seeds).await?;
         self.has_caught_up.store(true, Ordering::Release);
         self.spawn(members::run(Arc::downgrade(self)));
         Ok(())
@@ -327,8 +327,11 @@ impl MetadataStore {
             let founding = |_: &MetadataImage| {
                 let cluster = MetadataRecord::Cluster { cluster_id: cluster_id.clone() };
                 let defaults = MetadataRecord::SafeDefaults { expected_brokers: options.expected_brokers };
-                let mut records =
-                    vec![cluster, MetadataRecord::FeatureLevel { level: FEATURE_LEVEL }, defaults];
+                let mut records = vec![
+                    cluster,
+                    MetadataRecord::FeatureLevel { level: options.local.newest_level() },
+                    defaults,
+                ];
                 records.extend(options.restore.clone().map(MetadataRecord::Restore));
                 Ok((records, ()))
             };

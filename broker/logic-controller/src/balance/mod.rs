@@ -244,7 +244,7 @@ pub fn start_moves(
         let next = moving_to(topic, p, one.to.clone());
         if let Some(record) = partition_change(topic, one.partition, p, next, NewEpoch::IfNeeded)? {
             records.push(record);
-            records.extend(restored_mark(image, (topic, one.partition, p)));
+            records.extend(restored_mark((topic, one.partition, p)));
             started.push(one.clone());
         }
     }

@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use chronik_base_protocol::ids::{BrokerEpoch, BrokerId, DiskUuid, TopicId, Uuid};
-use chronik_logic_data::feature_level::{COMPARISON_LEVEL, INTEGRITY_LEVEL, MAINTENANCE_LEVEL};
+use chronik_logic_data::feature_level::COMPARISON_LEVEL;
 use chronik_logic_data::metadata::config::CORDONED;
 use chronik_logic_data::metadata::image::PartitionImage;
 use chronik_logic_data::metadata::{
@@ -49,8 +49,7 @@ pub struct Registration {
     /// Partitions whose logs have lost records here. Their other replicas are to lead them.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub damaged: BTreeMap<TopicId, Vec<i32>>,
-    /// From [`LOSSES_LEVEL`](chronik_logic_data::feature_level::LOSSES_LEVEL) on: its fenced partitions, also those without
-    /// other replicas.
+    /// Its fenced partitions, also those without other replicas.
     #[serde(default, skip_serializing_if = "Losses::is_empty")]
     pub losses: Losses,
     #[serde(default)]
@@ -160,7 +159,7 @@ pub fn register_broker(
     // The epoch is a metadata offset, so the controller can tell when the broker has caught up with its registration.
     let next_offset = i64::try_from(image.offset()).unwrap_or(i64::MAX).saturating_add(1);
     let broker_epoch = BrokerEpoch(next_offset.max(before.map_or(0, |b| b.broker_epoch.0.saturating_add(1))));
-    records.extend(registration_records(image, request, broker_epoch));
+    records.extend(registration_records(request, broker_epoch));
     if is_alone {
         records.push(MetadataRecord::UnfenceBroker { broker_id: id, broker_epoch });
     }
@@ -251,7 +250,7 @@ impl Restart<'_> {
             next.crashes.untrusted.clear();
             // Replicas that were out of sync may have the records that this one has lost.
             let cause = if is_accepted { Unclean::AcceptedLoss } else { Unclean::Other };
-            unclean_elections.extend(unclean_election(image, (topic, number, p), cause));
+            unclean_elections.push(unclean_election((topic, number, p), cause));
         }
 
         let may_lead = |other| if other == id { is_alone } else { is_active(image, other) };
@@ -296,12 +295,8 @@ fn check_identity(image: &MetadataImage, request: &Registration) -> Result<(), C
     Ok(())
 }
 
-/// The records that describe the broker itself, as far as the feature level allows them.
-fn registration_records(
-    image: &MetadataImage,
-    request: &Registration,
-    broker_epoch: BrokerEpoch,
-) -> Vec<MetadataRecord> {
+/// The records that describe the broker itself.
+fn registration_records(request: &Registration, broker_epoch: BrokerEpoch) -> Vec<MetadataRecord> {
     let id = request.broker_id;
     let mut records = vec![MetadataRecord::RegisterBroker {
         broker_id: id,
@@ -312,10 +307,10 @@ fn registration_records(
         listeners: request.listeners.clone(),
         rack: request.rack.clone(),
     }];
-    if let Some(dir) = request.log_dir.clone().filter(|_| image.feature_level() >= MAINTENANCE_LEVEL) {
+    if let Some(dir) = request.log_dir.clone() {
         records.push(MetadataRecord::LogDir { broker_id: id, broker_epoch, dir });
     }
-    if let Some(start) = request.start.filter(|_| image.feature_level() >= INTEGRITY_LEVEL) {
+    if let Some(start) = request.start {
         records.push(MetadataRecord::DiskStart { disk_uuid: request.disk_uuid, start });
     }
     records

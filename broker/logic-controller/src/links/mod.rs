@@ -10,7 +10,6 @@ pub(crate) mod source;
 use std::collections::BTreeSet;
 
 use chronik_base_protocol::ids::{LeaderEpoch, Offset, TopicIdPartition};
-use chronik_logic_data::feature_level::{LINK_DETAILS_LEVEL, LINKS_LEVEL};
 use chronik_logic_data::link::status::{Selection, State, some_of};
 use chronik_logic_data::link::{LinkSpec, check_name, topic_filter};
 use chronik_logic_data::metadata::link::{DIVERGED_ADVICE, Link, LinkedTopic};
@@ -20,7 +19,7 @@ use serde::{Deserialize, Serialize};
 
 use self::promotion::{Complete, cancel, promote};
 pub use self::promotion::{Watched, expire_promotions, finish_promotion, is_watched};
-use super::{ControllerError, TopicRef, delete_topics, require_level};
+use super::{ControllerError, TopicRef, delete_topics};
 use crate::partitions::isr::{locate_in_epoch, reject};
 use crate::quorum::producer_ids::move_to_own_range;
 
@@ -64,24 +63,6 @@ pub enum LinkChange {
     SourceEpochs(Vec<(TopicIdPartition, LeaderEpoch, i32)>),
 }
 
-impl LinkChange {
-    /// Checks that the feature level allows this change.
-    ///
-    /// # Errors
-    /// If a controller at the cluster's feature level may not know this change.
-    pub fn check_level(&self, image: &MetadataImage) -> Result<(), ControllerError> {
-        use LinkChange::*;
-        require_level(image, LINKS_LEVEL, "A link")?;
-        match self {
-            Report { report: LinkReport::Aborts(_), .. } => {
-                require_level(image, LINK_DETAILS_LEVEL, "Aborting several transactions")
-            }
-            Put { .. } | Pause(_) | Resume(_) | Promote(_) | Delete { .. } | Report { .. } => Ok(()),
-            _ => require_level(image, LINK_DETAILS_LEVEL, "Unlike `chronik link resume`, this operation"),
-        }
-    }
-}
-
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LinkReport {
     Failure(String),
@@ -95,8 +76,6 @@ pub enum LinkReport {
 /// # Errors
 /// Why the change is refused, with the next step.
 pub fn change_link(image: &MetadataImage, name: &str, change: &LinkChange) -> Decided {
-    change.check_level(image)?;
-
     match change {
         LinkChange::Put { spec, source_cluster_id } => put(image, name, spec, source_cluster_id),
         LinkChange::Delete { with_topics } => {

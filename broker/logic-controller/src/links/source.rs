@@ -6,7 +6,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use chronik_base_protocol::ids::TopicId;
-use chronik_logic_data::feature_level::LINK_DETAILS_LEVEL;
 use chronik_logic_data::link::status::{State, some_of};
 use chronik_logic_data::link::{
     Filters, Findings, Source, SourceSetting, SourceTopic, TombstoneRetention, is_cluster_specific,
@@ -98,7 +97,7 @@ pub fn follow_source(
         // The metadata keeps the topic's id on the source once it is known, and how long the source keeps tombstones.
         let next = LinkedTopic {
             source_id: linked.source_id.or(found.id),
-            source_tombstones: plan.tombstones(linked.source_tombstones, source, &topic.name, now_ms),
+            source_tombstones: Plan::tombstones(linked.source_tombstones, source, &topic.name, now_ms),
             ..linked.clone()
         };
         if next != *linked {
@@ -208,15 +207,12 @@ impl Plan<'_> {
     }
 
     fn tombstones(
-        &self,
         known: TombstoneRetention,
         source: &Source,
         topic: &str,
         now_ms: i64,
     ) -> TombstoneRetention {
-        let compaction =
-            source.compaction.get(topic).filter(|_| self.image.feature_level() >= LINK_DETAILS_LEVEL);
-        compaction.map_or(known, |compaction| known.observe(*compaction, now_ms))
+        source.compaction.get(topic).map_or(known, |compaction| known.observe(*compaction, now_ms))
     }
 
     /// Gives a linked topic the partitions and settings that it has on the source.
@@ -398,7 +394,7 @@ impl Plan<'_> {
             source_ends: Vec::new(),
             deadline_ms: None,
             source_epochs: Vec::new(),
-            source_tombstones: self.tombstones(TombstoneRetention::default(), source, topic, now_ms),
+            source_tombstones: Self::tombstones(TombstoneRetention::default(), source, topic, now_ms),
             aborts: BTreeSet::new(),
         }
     }

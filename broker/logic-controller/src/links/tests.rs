@@ -11,7 +11,7 @@ use chronik_logic_data::tier::Backup;
 
 use super::*;
 use crate::security::acls::create_acls;
-use crate::testing::{apply, brokers, founded_at, ids, settled, topic, with_topics};
+use crate::testing::{apply, brokers, ids, settled, topic, with_topics};
 use crate::{
     Intent, NewPartitions, alter_configs, auto_create_topics, create_partitions, follow_source, restore_steps,
 };
@@ -77,8 +77,7 @@ fn partitions(image: &MetadataImage) -> Complete {
 }
 
 #[test]
-fn a_link_needs_its_level_and_stays_with_one_other_cluster() {
-    assert!(refusal(&founded_at(LINKS_LEVEL - 1, &[(1, None)]), put("old")).contains("level"));
+fn a_link_stays_with_one_other_cluster() {
     let image = linked();
     assert!(refusal(&image, put(image.cluster_id())).contains("needs another cluster"));
     assert!(refusal(&image, put("third")).contains("copies from cluster old"));

@@ -4,7 +4,6 @@ use std::cmp::Reverse;
 
 use chronik_base_protocol::ids::BrokerId;
 use chronik_logic_data::balance::DISK_LIMIT_PERCENT;
-use chronik_logic_data::feature_level::BALANCE_LEVEL;
 use chronik_logic_data::layout::Layout;
 use chronik_logic_data::metadata::{MetadataImage, MetadataRecord};
 use chronik_logic_data::units::readable;
@@ -58,8 +57,7 @@ pub(super) fn without<'a>(
 /// If a partition has no epochs left.
 pub fn evacuate(image: &MetadataImage) -> Result<Vec<MetadataRecord>, ControllerError> {
     // Without the sizes, nothing shows that the replicas fit. Those of a broker that is down move in any case.
-    let lacks_sizes = image.feature_level() >= BALANCE_LEVEL
-        && image.brokers().keys().any(|id| is_in_service(image, *id) && image.usage().awaits(*id));
+    let lacks_sizes = image.brokers().keys().any(|id| is_in_service(image, *id) && image.usage().awaits(*id));
     let mut leaving = decommissioning(image);
     leaving.retain(|id| !(lacks_sizes && is_active(image, *id)));
     if leaving.is_empty() {

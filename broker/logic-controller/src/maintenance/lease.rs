@@ -3,13 +3,12 @@
 //! Each request of an operation carries the lease's number, so one whose lease has run out changes nothing, however late it
 //! arrives. The time is measured by the active controller alone, and a new controller restarts it: no clocks are compared.
 
-use chronik_logic_data::feature_level::MAINTENANCE_LEVEL;
 use chronik_logic_data::metadata::{Lease, MetadataImage, MetadataRecord};
 use chronik_logic_data::simulated_bug;
 use kafka_protocol::error::ResponseError;
 use serde::{Deserialize, Serialize};
 
-use crate::{ControllerError, require_level};
+use crate::ControllerError;
 
 const TTL_MAX_MS: i64 = 24 * 3_600_000;
 const NAME_BYTES_MAX: usize = 256;
@@ -34,8 +33,6 @@ pub fn acquire_lease(
     image: &MetadataImage,
     request: &LeaseRequest,
 ) -> Result<(Vec<MetadataRecord>, Lease), ControllerError> {
-    require_level(image, MAINTENANCE_LEVEL, "The disruption lease")?;
-
     let LeaseRequest { cluster_uid, operation_id, ttl_ms } = request.clone();
     let invalid = |why: String| Err(ControllerError::new(ResponseError::InvalidRequest, why));
     if operation_id.is_empty() || operation_id.len().max(cluster_uid.len()) > NAME_BYTES_MAX {

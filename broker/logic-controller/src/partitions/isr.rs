@@ -3,14 +3,13 @@
 use std::collections::BTreeSet;
 
 use chronik_base_protocol::ids::{BrokerEpoch, BrokerId, LeaderEpoch, PartitionEpoch, TopicIdPartition};
-use chronik_logic_data::feature_level::EARLY_ACKS_LEVEL;
 use chronik_logic_data::metadata::{EarlyAcks, MetadataImage, MetadataRecord, PartitionImage, TopicImage};
 use chronik_logic_data::simulated_bug;
 use kafka_protocol::error::ResponseError;
 
 use crate::brokers::check_epoch;
 use crate::replicas::{Located, NewEpoch, all_partitions, partition_change, with_isr};
-use crate::{AckChange, ControllerError, IsrChange, require_level};
+use crate::{AckChange, ControllerError, IsrChange};
 
 /// One result per change, in their order.
 pub type IsrResults = Vec<Result<(), ControllerError>>;
@@ -143,7 +142,6 @@ fn change_isr(
             );
         }
         Some(AckChange { rule, are_committed }) => {
-            require_level(image, EARLY_ACKS_LEVEL, "An early acknowledgement")?;
             // The eligible replicas (ELR) are sure to have the records that were acknowledged early only if those are committed.
             let elr = if are_committed { p.elr.clone() } else { Vec::new() };
             let early_acks = EarlyAcks { rule, ..EarlyAcks::default() };

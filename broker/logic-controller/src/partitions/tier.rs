@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use chronik_base_protocol::ids::{BrokerId, LeaderEpoch, TopicIdPartition};
-use chronik_logic_data::feature_level::{TIER_LEVEL, TIER_LOSSES_LEVEL};
+use chronik_logic_data::feature_level::TIER_LOSSES_LEVEL;
 use chronik_logic_data::metadata::config::Resolver;
 use chronik_logic_data::metadata::config::tier::{ALL_TOPICS, ENABLE, URL, has_store};
 use chronik_logic_data::metadata::image::ConfigMap;
@@ -115,7 +115,7 @@ fn check_available(image: &MetadataImage, name: &str) -> Result<(), ControllerEr
     if !has_store(image) {
         return invalid(format!("{name}=true needs {URL} in the configuration of the brokers."));
     }
-    require_level(image, TIER_LEVEL, "Tiered storage")
+    Ok(())
 }
 
 pub(crate) fn check_new_topic(image: &MetadataImage, settings: &ConfigMap) -> Result<(), ControllerError> {

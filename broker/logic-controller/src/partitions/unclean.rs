@@ -1,8 +1,10 @@
 //! Leaders that may lack committed records: by `unclean.leader.election.enable`, and for partitions that an
 //! administrator gives up.
 
+use std::iter::once;
+
 use chronik_base_protocol::ids::{BrokerId, TopicIdPartition};
-use chronik_logic_data::feature_level::{COMPARISON_LEVEL, SAFE_DEFAULTS_LEVEL};
+use chronik_logic_data::feature_level::COMPARISON_LEVEL;
 use chronik_logic_data::metadata::image::NO_LEADER;
 use chronik_logic_data::metadata::{EarlyAcks, Kept, MetadataImage, MetadataRecord, PartitionImage};
 use kafka_protocol::error::ResponseError;
@@ -52,7 +54,7 @@ pub(crate) fn elect_uncleanly(
 
     let running: Vec<BrokerId> = kept_replicas(&p).into_iter().filter(|id| is_active(image, *id)).collect();
     if running.len() < 2 || current.is_candidate(leader) || image.feature_level() < COMPARISON_LEVEL {
-        return make_only_member(image, located, p, leader, Unclean::Other);
+        return make_only_member(located, p, leader, Unclean::Other);
     }
 
     // The running replicas become the candidates of a comparison.
@@ -61,7 +63,7 @@ pub(crate) fn elect_uncleanly(
     next.elr.clone_from(&running);
     next.crashes.untrusted = running;
     let change = partition_change(topic, number, current, next, NewEpoch::IfNeeded)?;
-    Ok(unclean_election(image, located, Unclean::Other).into_iter().chain(change).collect())
+    Ok(once(unclean_election(located, Unclean::Other)).chain(change).collect())
 }
 
 /// Cancels a move that would count as complete once `leader` leads, and would then delete the records that it lacks.
@@ -76,15 +78,13 @@ fn without_lossy_move(mut p: PartitionImage, leader: BrokerId) -> PartitionImage
 
 /// The records that make `leader` the only member of the ISR, with nobody else eligible.
 fn make_only_member(
-    image: &MetadataImage,
     (topic, number, current): Located<'_>,
     p: PartitionImage,
     leader: BrokerId,
     cause: Unclean,
 ) -> Result<Vec<MetadataRecord>, ControllerError> {
     let p = without_lossy_move(p, leader);
-    let unclean =
-        unclean_election(image, (topic, number, current), cause).filter(|_| !current.is_candidate(leader));
+    let unclean = (!current.is_candidate(leader)).then(|| unclean_election((topic, number, current), cause));
     let next =
         PartitionImage { leader, isr: vec![leader], elr: Vec::new(), early_acks: EarlyAcks::default(), ..p };
     Ok(unclean
@@ -112,8 +112,7 @@ fn compare_without(
             next.early_acks.reduce(*id, Kept::Flushed);
         }
     }
-    Ok(unclean_election(image, located, Unclean::Other)
-        .into_iter()
+    Ok(once(unclean_election(located, Unclean::Other))
         .chain(partition_change(topic, number, p, next, NewEpoch::IfNeeded)?)
         .collect())
 }
@@ -130,10 +129,6 @@ pub(crate) fn elect_where_enabled<'a>(
     may_lead: impl Fn(BrokerId) -> bool,
 ) -> Result<Vec<MetadataRecord>, ControllerError> {
     let mut records = Vec::new();
-    if image.feature_level() < SAFE_DEFAULTS_LEVEL {
-        return Ok(records);
-    }
-
     let offline = partitions.filter(|(topic, _, p)| p.leader == NO_LEADER && topic.config.unclean_election);
     // A replica that is being added may have next to nothing. Only an administrator may elect it.
     let best = |p: &PartitionImage| best_replica(p, |id| may_lead(id) && kept_replicas(p).contains(&id));
@@ -172,7 +167,7 @@ pub fn replace_damaged(
             format!("Broker {successor} is not running."),
         );
     }
-    make_only_member(image, located, p.clone(), successor, Unclean::AcceptedLoss)
+    make_only_member(located, p.clone(), successor, Unclean::AcceptedLoss)
 }
 
 /// Gives up the records that only stopped brokers have, or only the broker `lost`. Each of these partitions continues
@@ -270,8 +265,8 @@ mod tests {
 
     use super::*;
     use crate::testing::{
-        apply, brokers, founded_at, in_sync, partition, reassigned, registered, registration, replicated,
-        settled, shown, stopped, with_setting,
+        apply, brokers, in_sync, partition, reassigned, registered, registration, replicated, settled, shown,
+        stopped, with_setting,
     };
     use crate::{Registration, register_broker};
 
@@ -312,7 +307,7 @@ mod tests {
         };
         assert_eq!(restarted(Losses { unresolved: damaged.clone(), ..Losses::default() }), (false, false));
         assert_eq!(restarted(Losses { accepted: damaged.clone(), ..Losses::default() }), (true, true));
-        assert_eq!(restarted(Losses::default()), (true, false), "below the feature level");
+        assert_eq!(restarted(Losses::default()), (true, false), "the log is incomplete, but not fenced");
     }
 
     #[test]
@@ -378,15 +373,6 @@ mod tests {
         assert!(partition(&image).is_candidate(BrokerId(2)));
         assert_eq!(shown(&given_up(&image).unwrap()), "on 24, in sync 4, led by 4");
         assert_eq!(shown(&given_up_for(&image, Some(2)).unwrap()), "on 41, in sync 4, led by 4");
-    }
-
-    #[test]
-    fn the_setting_has_no_effect_before_the_upgrade() {
-        let image = offline(&founded_at(SAFE_DEFAULTS_LEVEL - 1, &[(1, None), (2, None)]), &[1, 2]);
-        let image = settled(&with_setting(&image, ConfigResource::BrokerDefault, UNCLEAN_ELECTION, "true"));
-        assert_eq!(partition(&image).leader, NO_LEADER);
-        let raised = settled(&apply(&image, &[MetadataRecord::FeatureLevel { level: SAFE_DEFAULTS_LEVEL }]));
-        assert_eq!(partition(&raised).leader, BrokerId(2));
     }
 
     #[test]

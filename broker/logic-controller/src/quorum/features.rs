@@ -1,20 +1,15 @@
-//! The cluster's feature level, which decides what may be written to the metadata log and sent between brokers.
+//! Raises the cluster's feature level, which decides what may be written to the metadata log and sent between brokers.
 //!
-//! A new version keeps the level that it finds, so that each broker can go back to the version before. An administrator raises
-//! it, and it is never lowered.
+//! A new version keeps the level of the previous release at first, so that each broker can go back to that release. The active
+//! controller raises the level after a waiting time, or an administrator does so at once. It is never lowered.
 
 use chronik_base_protocol::ids::BrokerId;
-use chronik_logic_data::feature_level::{FEATURE_LEVEL, SAFE_DEFAULTS_LEVEL, SEVERAL_BROKERS_LEVEL};
+use chronik_logic_data::metadata::config::settings::FEATURE_LEVEL_WAIT_MS;
 use chronik_logic_data::metadata::{MetadataImage, MetadataRecord};
+use chronik_logic_data::simulated_bug;
 use kafka_protocol::error::ResponseError;
 
 use crate::ControllerError;
-use crate::topics::growth::wanted_at_upgrade;
-
-/// The level of brokers that do not say which one they support.
-pub(crate) fn unreported_level() -> u16 {
-    SEVERAL_BROKERS_LEVEL
-}
 
 /// Raises the level. `supported` returns the newest level of another broker, if that is running.
 ///
@@ -34,8 +29,7 @@ pub fn raise_level(
         return refuse(format!("The cluster has feature level {current}, and a level cannot be lowered."));
     }
 
-    for id in image.brokers().keys().copied() {
-        let newest = if id == image.local().broker_id { Some(FEATURE_LEVEL) } else { supported(id) };
+    for (id, newest) in newest_levels(image, supported) {
         match newest {
             Some(newest) if newest >= level => {}
             Some(newest) => {
@@ -48,45 +42,131 @@ pub fn raise_level(
             }
         }
     }
-    Ok(level_records(image, level))
+    Ok(vec![MetadataRecord::FeatureLevel { level }])
 }
 
-/// The records that raise the level.
-pub(crate) fn level_records(image: &MetadataImage, level: u16) -> Vec<MetadataRecord> {
-    let mut records = vec![MetadataRecord::FeatureLevel { level }];
-    if image.feature_level() < SAFE_DEFAULTS_LEVEL && level >= SAFE_DEFAULTS_LEVEL {
-        records.extend(wanted_at_upgrade(image));
+/// The newest level that each registered broker supports; `None` if it is not running.
+fn newest_levels(
+    image: &MetadataImage,
+    supported: impl Fn(BrokerId) -> Option<u16>,
+) -> impl Iterator<Item = (BrokerId, Option<u16>)> {
+    let local = image.local();
+    let newest =
+        move |id: BrokerId| if id == local.broker_id { Some(local.newest_level()) } else { supported(id) };
+    image.brokers().keys().map(move |id| (*id, newest(*id)))
+}
+
+/// Measures for how long all brokers have supported the newest level. The active controller has one for each of its terms.
+#[derive(Debug, Default)]
+pub struct LevelTimer {
+    /// When all brokers were first seen to support the level, by a monotonic clock.
+    since_ms: Option<i64>,
+}
+
+impl LevelTimer {
+    /// The record that raises the level to this broker's newest one, once `chronik.feature.level.wait.ms` has passed.
+    /// `supported` is as for [`raise_level`].
+    ///
+    /// A broker with an older version restarts the wait. A broker that is not running only delays the record until it is back:
+    /// otherwise a cluster whose brokers are restarted daily would never get the new level.
+    pub fn raise_if_due(
+        &mut self,
+        image: &MetadataImage,
+        supported: impl Fn(BrokerId) -> Option<u16>,
+        now_ms: i64,
+    ) -> Option<MetadataRecord> {
+        let level = image.local().newest_level();
+        if image.feature_level() >= level {
+            return None;
+        }
+
+        let mut levels: Vec<Option<u16>> =
+            newest_levels(image, supported).map(|(_, newest)| newest).collect();
+        simulated_bug!(LevelRaisedForOlderBroker => levels.retain(|newest| *newest >= Some(level)));
+        if levels.iter().flatten().any(|newest| *newest < level) {
+            self.since_ms = None;
+            return None;
+        }
+        if levels.contains(&None) {
+            return None;
+        }
+
+        let waited_ms = now_ms - *self.since_ms.get_or_insert(now_ms);
+        // A negative wait holds the level.
+        let is_due = (0..=waited_ms).contains(&FEATURE_LEVEL_WAIT_MS.get(image));
+        is_due.then_some(MetadataRecord::FeatureLevel { level })
     }
-    records
 }
 
 #[cfg(test)]
 mod tests {
+    use chronik_logic_data::feature_level::{FEATURE_LEVEL, FLOOR_LEVEL};
+    use chronik_logic_data::metadata::ConfigResource;
+    use chronik_logic_data::metadata::config::LEVEL_WAIT;
+
     use super::*;
-    use crate::testing::{apply, founded_at};
-    use crate::{Heartbeat, require_level};
+    use crate::require_level;
+    use crate::testing::{apply, founded_at, with_setting};
+
+    const DAY_MS: i64 = 24 * 3_600_000;
+    const NEW: Option<u16> = Some(FEATURE_LEVEL);
+    const OLD: Option<u16> = Some(FLOOR_LEVEL);
+
+    fn at_the_floor() -> MetadataImage {
+        founded_at(FLOOR_LEVEL, &[(1, None), (2, None)])
+    }
+
+    /// The first of these times at which the level is raised. Each has the level that broker 2 supports then.
+    fn raised_at(image: &MetadataImage, observations: &[(i64, Option<u16>)]) -> Option<i64> {
+        let mut timer = LevelTimer::default();
+        let mut due = observations
+            .iter()
+            .filter(|(now_ms, level)| timer.raise_if_due(image, |_| *level, *now_ms).is_some());
+        due.next().map(|(now_ms, _)| *now_ms)
+    }
 
     #[test]
     fn a_level_needs_all_brokers_and_is_never_lowered() {
-        let image = founded_at(2, &[(1, None), (2, None)]);
+        let image = at_the_floor();
         for (level, supported, words) in [
-            (3, Some(2), "Broker 2 supports only up to level 2"),
-            (3, None, "Broker 2 sends no heartbeats"),
+            (FEATURE_LEVEL, OLD, "Broker 2 supports only up to level"),
+            (FEATURE_LEVEL, None, "Broker 2 sends no heartbeats"),
             (FEATURE_LEVEL + 1, Some(99), "Broker 1 supports only"),
-            (1, Some(3), "cannot be lowered"),
+            (FLOOR_LEVEL - 1, NEW, "cannot be lowered"),
         ] {
             let e = raise_level(&image, level, |_| supported).unwrap_err();
             assert!(e.message.contains(words), "{e}");
         }
-        assert_eq!(raise_level(&image, 2, |_| None), Ok(Vec::new()));
-        assert!(require_level(&image, 3, "It").unwrap_err().message.contains("chronik cluster upgrade"));
-        let raised = apply(&image, &raise_level(&image, 3, |_| Some(3)).unwrap());
-        assert_eq!(require_level(&raised, 3, "It"), Ok(()));
+        assert_eq!(raise_level(&image, FLOOR_LEVEL, |_| None), Ok(Vec::new()));
+        assert!(
+            require_level(&image, FEATURE_LEVEL, "It")
+                .unwrap_err()
+                .message
+                .contains("chronik cluster upgrade")
+        );
+        let raised = apply(&image, &raise_level(&image, FEATURE_LEVEL, |_| NEW).unwrap());
+        assert_eq!(require_level(&raised, FEATURE_LEVEL, "It"), Ok(()));
+        assert_eq!(raised_at(&raised, &[(0, NEW), (DAY_MS, NEW)]), None);
     }
 
     #[test]
-    fn heartbeats_of_level_2_are_understood() {
-        let json = r#"{"broker_id":2,"broker_epoch":7,"metadata_offset":9,"phase":"Serving"}"#;
-        assert_eq!(serde_json::from_str::<Heartbeat>(json).unwrap().feature_level, 2);
+    fn the_level_rises_a_day_after_the_last_broker_was_upgraded() {
+        let observations = [(0, OLD), (5, None), (7, NEW), (DAY_MS + 6, NEW), (DAY_MS + 7, NEW)];
+        assert_eq!(raised_at(&at_the_floor(), &observations), Some(DAY_MS + 7));
+    }
+
+    #[test]
+    fn going_back_restarts_the_day_and_a_restart_does_not() {
+        let end = [(DAY_MS, None), (DAY_MS + 1, NEW), (DAY_MS + 9, NEW)];
+        for (in_between, expected) in [(OLD, DAY_MS + 9), (None, DAY_MS + 1)] {
+            let observations = [[(0, NEW), (8, in_between), (9, NEW)], end].concat();
+            assert_eq!(raised_at(&at_the_floor(), &observations), Some(expected));
+        }
+    }
+
+    #[test]
+    fn a_held_level_stays() {
+        let held = with_setting(&at_the_floor(), ConfigResource::BrokerDefault, LEVEL_WAIT, "-1");
+        assert_eq!(raised_at(&held, &[(0, NEW), (100 * DAY_MS, NEW)]), None);
     }
 }

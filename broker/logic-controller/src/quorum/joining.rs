@@ -1,13 +1,11 @@
 //! A broker with an empty or restored disk joins the cluster.
 
 use chronik_base_protocol::ids::{BrokerId, DiskUuid, Uuid};
-use chronik_logic_data::feature_level::{FEATURE_LEVEL, SEVERAL_BROKERS_LEVEL};
 use chronik_logic_data::metadata::config::MIN_IN_SYNC;
 use chronik_logic_data::metadata::{ConfigResource, MetadataImage, MetadataRecord};
 use kafka_protocol::error::ResponseError;
 use serde::{Deserialize, Serialize};
 
-use super::features::level_records;
 use crate::{ControllerError, Registration, register_broker};
 
 /// The request of a broker whose disk does not belong to a cluster yet.
@@ -20,16 +18,13 @@ pub struct Join {
     /// Where other brokers reach it, as `HOST:PORT`.
     pub address: String,
     /// The newest feature level that it supports.
-    #[serde(default = "super::features::unreported_level")]
     pub feature_level: u16,
     /// The disk belongs to the cluster, but is an old copy, and needs a new generation.
     #[serde(default)]
     pub is_restored: bool,
 }
 
-/// Gives a disk its generation, the same one for each request unless it was restored. The first broker that joins
-/// raises the feature level of a cluster that was founded by a version without clusters, as far as both brokers support
-/// it.
+/// Gives a disk its generation, the same one for each request unless it was restored.
 ///
 /// # Errors
 /// When the disk or the broker id cannot be used.
@@ -48,10 +43,6 @@ pub fn join(image: &MetadataImage, request: &Join) -> Result<(Vec<MetadataRecord
     };
 
     let mut records = Vec::new();
-    if image.feature_level() < SEVERAL_BROKERS_LEVEL {
-        let level = request.feature_level.clamp(SEVERAL_BROKERS_LEVEL, FEATURE_LEVEL);
-        records.extend(level_records(image, level));
-    }
     if generations.is_empty() {
         records.extend(share_min_in_sync(image));
     }
@@ -132,11 +123,12 @@ fn share_min_in_sync(image: &MetadataImage) -> Vec<MetadataRecord> {
 #[cfg(test)]
 mod tests {
     use chronik_base_protocol::config_op::{AlterOp, ConfigOp};
+    use chronik_logic_data::feature_level::FEATURE_LEVEL;
     use chronik_logic_data::metadata::LocalConfig;
     use chronik_logic_data::metadata::config::overruled_settings;
 
     use super::*;
-    use crate::testing::{apply, cluster, founded_at, registration, topic, with_topics};
+    use crate::testing::{apply, cluster, registration, topic, with_topics};
     use crate::{Intent, incremental_alter_configs};
 
     fn request(id: i32, disk: u128) -> Join {
@@ -160,13 +152,12 @@ mod tests {
 
     #[test]
     fn each_disk_gets_one_generation_permanently() {
-        let mut image = founded_at(1, &[(1, None)]);
+        let mut image = cluster(&[(1, None)]);
         for (id, disk, generation) in [(2, 2, 1), (3, 3, 2), (2, 2, 1), (2, 4, 3)] {
             let (records, given) = join(&image, &request(id, disk)).unwrap();
             assert_eq!(given, generation);
             image = apply(&image, &records);
         }
-        assert_eq!(image.feature_level(), FEATURE_LEVEL);
         let restored = apply(&MetadataImage::empty(image.local().clone()), &image.to_records());
         assert_eq!(restored.disk_generations(), image.disk_generations());
     }
@@ -174,7 +165,7 @@ mod tests {
     /// Afterwards it cannot be another for single brokers, or be removed: see `share_min_in_sync`.
     #[test]
     fn a_cluster_has_one_min_insync_replicas() {
-        let founder = founded_at(1, &[(1, None)]);
+        let founder = cluster(&[(1, None)]);
         let settings = [(MIN_IN_SYNC.to_string(), "2".to_string())].into();
         let local = std::sync::Arc::new(LocalConfig::new(BrokerId(1), settings).unwrap());
         let founder = apply(&MetadataImage::empty(local), &founder.to_records());

@@ -4,6 +4,7 @@
 
 pub(crate) mod features;
 pub(crate) mod joining;
+pub(crate) mod migration;
 pub(crate) mod producer_ids;
 pub(crate) mod recovery;
 pub(crate) mod voters;

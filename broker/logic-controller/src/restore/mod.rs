@@ -87,7 +87,7 @@ impl Definition<'_> {
             let mut step = Step::new();
             step.extend(state.as_ref().map(|state| moved(image, id, state)));
             step.push(new.record_in(*epoch, topic_id, partition));
-            step.extend(manual.and_then(|_| manual_assignment(image, id, ChosenBy::Person)));
+            step.extend(manual.map(|_| manual_assignment(id, ChosenBy::Person)));
             steps.push(step);
         }
         Ok(steps)

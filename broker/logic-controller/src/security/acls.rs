@@ -1,5 +1,4 @@
-//! Turns CreateAcls and DeleteAcls requests into metadata records. The cluster must have
-//! [`chronik_logic_data::feature_level::SECURITY_LEVEL`].
+//! Turns CreateAcls and DeleteAcls requests into metadata records.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! Turns AlterClientQuotas requests into metadata records. The cluster must have [`chronik_logic_data::feature_level::SECURITY_LEVEL`].
+//! Turns AlterClientQuotas requests into metadata records.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

@@ -3,13 +3,10 @@
 use std::collections::BTreeMap;
 
 use chronik_logic_data::controller_error::ControllerError;
-use chronik_logic_data::feature_level::SECURITY_LEVEL;
 use chronik_logic_data::metadata::{MetadataImage, MetadataRecord};
 use chronik_logic_data::security::users::{Credential, ITERATIONS, ScramMechanism};
 use kafka_protocol::error::ResponseError;
 use serde::{Deserialize, Serialize};
-
-use crate::require_level;
 
 // Together, these keep a request within one entry of the metadata log.
 const CHANGES_MAX: usize = 1000;
@@ -60,7 +57,6 @@ impl Change {
     /// # Errors
     /// Kafka's error for it.
     pub fn record(&self, image: &MetadataImage) -> Result<MetadataRecord, ControllerError> {
-        require_level(image, SECURITY_LEVEL, "Changing users")?;
         let user = self.user.clone();
         let mechanism = self.check()?;
         if self.credential.is_none() && image.users().get(&user, mechanism).is_none() {

@@ -20,7 +20,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use chronik_base_protocol::ids::{BrokerEpoch, BrokerId, TopicIdPartition};
-use chronik_logic_data::feature_level::INTEGRITY_LEVEL;
 use chronik_logic_data::metadata::config::settings;
 use chronik_logic_data::metadata::image::{NO_LEADER, PartitionImage};
 use chronik_logic_data::metadata::{BrokerRegistration, Changes, MetadataImage, MetadataRecord, TopicImage};
@@ -99,7 +98,6 @@ pub struct Heartbeat {
     pub metadata_offset: u64,
     pub phase: Phase,
     /// The newest feature level that it supports.
-    #[serde(default = "crate::quorum::features::unreported_level")]
     pub feature_level: u16,
     #[serde(default)]
     pub disk: DiskDelay,
@@ -529,8 +527,7 @@ impl Sessions {
             let impairment = session.fitness.held;
             let record =
                 MetadataRecord::Impairment { broker_id: *id, broker_epoch: session.epoch, impairment };
-            (image.feature_level() >= INTEGRITY_LEVEL && image.broker(*id)?.impairment != impairment)
-                .then_some(record)
+            (image.broker(*id)?.impairment != impairment).then_some(record)
         };
         self.brokers.iter().filter_map(record).collect()
     }

@@ -2,8 +2,8 @@ use chronik_base_protocol::ids::TopicIdPartition;
 use proptest::prelude::*;
 
 use super::super::testing::{
-    apply, apply_with_changes, brokers, cluster, founded_at, in_sync, registered, registration, replicated,
-    shown, topic, try_in_sync, with_equal_logs_compared, with_topics,
+    apply, apply_with_changes, brokers, cluster, in_sync, registered, registration, replicated, shown, topic,
+    try_in_sync, with_equal_logs_compared, with_topics,
 };
 use super::super::{IsrChange, NewTopic, change_isrs, register_broker};
 use super::*;
@@ -24,7 +24,7 @@ fn heartbeat(image: &MetadataImage, id: i32, phase: Phase) -> Heartbeat {
         broker_epoch,
         metadata_offset: u64::MAX,
         phase,
-        feature_level: 3,
+        feature_level: chronik_logic_data::feature_level::FEATURE_LEVEL,
         disk: DiskDelay::default(),
         unreachable: BTreeSet::new(),
     }
@@ -168,15 +168,6 @@ fn a_stalled_broker_keeps_what_nobody_can_take_over() {
     assert_eq!(leaders(&image), [1, 3, 2, 3]);
     assert_eq!(image.topic("c").unwrap().partitions[0].isr.len(), 2);
     assert!(!sessions.can_do_without(&image, BrokerId(3)));
-}
-
-#[test]
-fn a_stalled_leader_is_replaced_before_the_upgrade_without_new_records() {
-    let image = founded_at(INTEGRITY_LEVEL - 1, &[(1, None), (2, None), (3, None)]);
-    let image = replicated(&image, "t", &[1, 2, 3], 2);
-    let image = report(&mut Sessions::new(TIMEOUT_MS, 0), image, [STALL_MS, 0, 0], 0);
-    assert_eq!(shown(&image), "on 123, in sync 23, led by 2");
-    assert_eq!(image.broker(BrokerId(1)).unwrap().impairment, None);
 }
 
 #[test]

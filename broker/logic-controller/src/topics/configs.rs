@@ -4,17 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use chronik_base_protocol::config_op::{AlterOp, ConfigOp};
 use chronik_base_protocol::ids::BrokerId;
-use chronik_logic_data::balance::{self, LEADER_RACKS};
-use chronik_logic_data::feature_level::{
-    BALANCE_LEVEL, CLIENT_METRICS_LEVEL, COMPARISON_LEVEL, EARLY_ACKS_LEVEL, MAINTENANCE_LEVEL,
-    SAFE_DEFAULTS_LEVEL, SHARE_GROUPS_LEVEL, STREAMS_GROUPS_LEVEL, WEIGHTS_LEVEL,
-};
+use chronik_logic_data::balance::{self};
+use chronik_logic_data::feature_level::COMPARISON_LEVEL;
 use chronik_logic_data::metadata::config::client_metrics::{self, SubscriptionError};
 use chronik_logic_data::metadata::config::tls::TlsKey;
 use chronik_logic_data::metadata::config::wal_profiles::{self, ProfileEdits};
 use chronik_logic_data::metadata::config::{
-    CORDONED, ConfigError, ConfigKind, DELETION_PROTECTION, MIN_IN_SYNC, TopicValues, Update, broker_value,
-    broker_value_of, check_cordoned, groups, table, topic_fallbacks,
+    CORDONED, ConfigError, ConfigKind, DELETION_PROTECTION, LEVEL_WAIT, MIN_IN_SYNC, TopicValues, Update,
+    broker_value, broker_value_of, check_cordoned, groups, table, topic_fallbacks,
 };
 use chronik_logic_data::metadata::link::LinkedTopic;
 use chronik_logic_data::metadata::{ConfigResource, MetadataImage, MetadataRecord};
@@ -141,7 +138,6 @@ pub(crate) fn new_topic_settings(
     }
 
     let checked = |(name, value): (&String, &String)| {
-        check_topic_level(image, name)?;
         let value = check_topic(image, name, value).map_err(|e| reject(e.to_string()))?;
         Ok((name.clone(), value))
     };
@@ -164,15 +160,6 @@ fn check_lags([min, max]: [&'static str; 2], value: impl Fn(&str) -> i64) -> Res
         return Err(ConfigError::OutOfBounds { name: min, relation: "less than or equal to", other: max });
     }
     Ok(())
-}
-
-/// A controller of an older version would ignore these settings, and so delete a protected topic.
-fn check_topic_level(image: &MetadataImage, name: &str) -> Result<(), ControllerError> {
-    match name {
-        LEADER_RACKS => require_level(image, BALANCE_LEVEL, "Choosing the racks of leaders"),
-        DELETION_PROTECTION => require_level(image, SAFE_DEFAULTS_LEVEL, "Protection against deletion"),
-        _ => Ok(()),
-    }
 }
 
 fn check_topic(image: &MetadataImage, name: &str, value: &str) -> Result<String, ConfigError> {
@@ -393,17 +380,7 @@ fn profile_records(
         profiles.add(name, value.as_deref())?;
     }
 
-    let records = profiles.records(image)?;
-    for record in &records {
-        let MetadataRecord::WalProfile { definition: Some(profile), .. } = record else { continue };
-        if profile.ack.is_early() {
-            require_level(image, EARLY_ACKS_LEVEL, "A profile with ack=quorum or ack=replicated")?;
-        }
-        if profile.weight.is_some() {
-            require_level(image, WEIGHTS_LEVEL, "A profile with a weight")?;
-        }
-    }
-    Ok(records)
+    Ok(profiles.records(image)?)
 }
 
 /// The names of the settings that these records change.
@@ -470,10 +447,7 @@ fn check(
     value: &str,
 ) -> Result<String, Refusal> {
     match resource {
-        ConfigResource::Topic(_) => {
-            check_topic_level(image, name)?;
-            Ok(check_topic(image, name, value)?)
-        }
+        ConfigResource::Topic(_) => Ok(check_topic(image, name, value)?),
         ConfigResource::Group(_) => check_group(image, name, value),
         ConfigResource::ClientMetrics(_) => Ok(client_metrics::check(name, value)?),
         ConfigResource::Broker(_) | ConfigResource::BrokerDefault => {
@@ -484,11 +458,6 @@ fn check(
 
 fn check_group(image: &MetadataImage, name: &str, value: &str) -> Result<String, Refusal> {
     let value = groups::check(name, value)?;
-    if name.starts_with("streams.") {
-        require_level(image, STREAMS_GROUPS_LEVEL, "A setting of streams groups")?;
-    } else if !name.starts_with("consumer.") {
-        require_level(image, SHARE_GROUPS_LEVEL, "A setting of share groups")?;
-    }
     if name == "errors.deadletterqueue.topic.name"
         && !value.is_empty()
         && let Err(why) = dead_letter_topic::check_name(image, &value)
@@ -520,7 +489,6 @@ fn check_broker(
                 "{name} can only be altered for one listener of one broker, with the prefix listener.name.NAME. and a broker id"
             )));
         }
-        require_level(image, SAFE_DEFAULTS_LEVEL, "Altering TLS settings")?;
         return Ok(value.to_string());
     }
 
@@ -530,15 +498,12 @@ fn check_broker(
     }
     let value = setting.check.check(name, value)?;
     wal_profiles::check_exists(image, name, &value)?;
-    if name.starts_with("group.streams.") {
-        require_level(image, STREAMS_GROUPS_LEVEL, "A setting of streams groups")?;
-    }
     if name == "chronik.election.wait.ms" {
         require_level(image, COMPARISON_LEVEL, "The wait for crashed replicas")?;
     }
 
-    // One setting is only for the whole cluster, and one only for single brokers.
-    if name == balance::MODE && *resource != ConfigResource::BrokerDefault {
+    // Some settings are only for the whole cluster, and one only for single brokers.
+    if [balance::MODE, LEVEL_WAIT].contains(&name) && *resource != ConfigResource::BrokerDefault {
         return Err(invalid_request(format!("{name} cannot be set for single brokers")));
     }
     if name == CORDONED {
@@ -547,7 +512,6 @@ fn check_broker(
                 "Cannot update these configs at default cluster level, broker id must be specified: [{name}]"
             )));
         };
-        require_level(image, MAINTENANCE_LEVEL, "Cordoning")?;
         if let Some(dir) = image.broker(*id).and_then(|broker| broker.log_dir.as_ref()) {
             check_cordoned(&value, dir.path.as_ref())?;
         }
@@ -583,14 +547,6 @@ fn exists(image: &MetadataImage, resource: &ConfigResource) -> Result<(), Contro
             ResponseError::BrokerIdNotRegistered,
             format!("No broker with id {id} found."),
         )),
-        ConfigResource::ClientMetrics(_) if image.feature_level() < CLIENT_METRICS_LEVEL => {
-            let why = format!(
-                "Client metrics subscriptions need feature level {CLIENT_METRICS_LEVEL}, but this cluster \
-                 was founded by an older version and has level {}",
-                image.feature_level()
-            );
-            Err(ControllerError::new(ResponseError::UnsupportedVersion, why))
-        }
         _ => Ok(()),
     }
 }
@@ -601,7 +557,7 @@ mod tests {
     use chronik_logic_data::metadata::image::ConfigMap;
 
     use super::*;
-    use crate::testing::{apply, cluster, founded_at, topic, with_topics};
+    use crate::testing::{apply, cluster, topic, with_topics};
 
     fn op(name: &str, op: AlterOp, value: Option<&str>) -> ConfigOp {
         ConfigOp { name: name.to_string(), op, value: value.map(str::to_string) }
@@ -727,12 +683,10 @@ mod tests {
     #[test]
     fn keys_for_tls_are_altered_for_one_listener_of_one_broker() {
         let (broker, password) = (ConfigResource::Broker(BrokerId(1)), "listener.name.out.ssl.key.password");
-        let old = founded_at(SAFE_DEFAULTS_LEVEL - 1, &[(1, None)]);
         for (image, resource, name, words) in [
             (&image(), &broker, "ssl.key.password", "one listener of one broker"),
             (&image(), &ConfigResource::BrokerDefault, password, "one listener of one broker"),
             (&image(), &broker, "listener.name.out.ssl.client.auth", "Cannot update these configs"),
-            (&old, &broker, password, "chronik cluster upgrade"),
         ] {
             let request = [(resource.clone(), vec![set(name, "hush")])];
             let (records, mut results) = incremental_alter_configs(image, &request, Intent::Apply);
@@ -820,10 +774,6 @@ mod tests {
         ] {
             assert_eq!(alter(&subscribed, m(), std::slice::from_ref(&op)).unwrap_err().0, code, "{op:?}");
         }
-        // Programs that only know level 1 could not read the record.
-        let level_1 = founded_at(1, &[(1, None)]);
-        let (code, why) = alter(&level_1, m(), &both).unwrap_err();
-        assert!(code == UnsupportedVersion && why.contains("feature level 2"), "{why}");
     }
 
     #[test]
@@ -875,19 +825,15 @@ mod tests {
     }
 
     #[test]
-    fn a_weight_needs_its_level_and_goes_with_the_other_fields() {
+    fn a_weight_goes_with_the_other_fields() {
         const WEIGHT: &str = "chronik.wal.profile.x.weight";
         let default = || ConfigResource::BrokerDefault;
-        let old = founded_at(WEIGHTS_LEVEL - 1, &[(1, None)]);
-        let (_, refused) = alter(&old, default(), &[set(WEIGHT, "100")]).unwrap_err();
-        assert!(refused.contains("level 13"), "{refused}");
         let changed =
-            alter(&old, default(), &[set("chronik.wal.profile.low.max.delay.us", "5"), delete(WEIGHT)])
+            alter(&image(), default(), &[set("chronik.wal.profile.low.max.delay.us", "5"), delete(WEIGHT)])
                 .unwrap();
         assert_eq!(changed.wal_profile("low").unwrap().weight_as("low"), 40);
 
-        let image =
-            alter(&founded_at(WEIGHTS_LEVEL, &[(1, None)]), default(), &[set(WEIGHT, "100")]).unwrap();
+        let image = alter(&image(), default(), &[set(WEIGHT, "100")]).unwrap();
         let weight = |image: &MetadataImage| image.wal_profile("x").map(|profile| profile.weight_as("x"));
         assert_eq!(weight(&image), Some(100));
         assert_eq!(weight(&alter(&image, default(), &[delete(WEIGHT)]).unwrap()), Some(10));

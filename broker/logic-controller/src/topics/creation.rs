@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use chronik_base_protocol::ids::{BrokerId, LeaderEpoch, PartitionEpoch, TopicId, TopicIdPartition};
-use chronik_logic_data::feature_level::KAFKA_PLACEMENT_LEVEL;
 use chronik_logic_data::internal_topics::INTERNAL_TOPICS;
 use chronik_logic_data::link::status::State;
 use chronik_logic_data::metadata::config::{ConfigEntry, describe_topic, leader_racks, settings};
@@ -139,13 +138,13 @@ fn create_topic(
     let num_partitions = i32::try_from(partitions.len()).unwrap_or(i32::MAX);
 
     let mut records = vec![MetadataRecord::Topic { name: topic.name.clone(), topic_id }];
-    if image.feature_level() >= KAFKA_PLACEMENT_LEVEL && INTERNAL_TOPICS.contains(&topic.name.as_str()) {
+    if INTERNAL_TOPICS.contains(&topic.name.as_str()) {
         records.push(MetadataRecord::KafkaPlacement { topic_id });
     }
     records.extend(wanted_at_creation(image, topic, topic_id, factor));
     records.extend((0..).zip(partitions).map(|(number, p)| p.record(topic_id, number)));
     if !topic.assignments.is_empty() {
-        records.extend(assigned_by_hand(image, topic_id, 0..num_partitions));
+        records.extend(assigned_by_hand(topic_id, 0..num_partitions));
     }
     records.extend(settings.into_iter().map(|(name, value)| MetadataRecord::Config {
         resource: ConfigResource::Topic(topic.name.clone()),
@@ -159,13 +158,11 @@ fn create_topic(
 
 /// The records that keep balancing away from new partitions.
 pub(super) fn assigned_by_hand(
-    image: &MetadataImage,
     topic_id: TopicId,
     numbers: Range<i32>,
 ) -> impl Iterator<Item = MetadataRecord> {
-    numbers.filter_map(move |partition| {
-        manual_assignment(image, TopicIdPartition { topic_id, partition }, ChosenBy::Person)
-    })
+    numbers
+        .map(move |partition| manual_assignment(TopicIdPartition { topic_id, partition }, ChosenBy::Person))
 }
 
 /// The replicas of a new partition.

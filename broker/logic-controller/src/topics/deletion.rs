@@ -95,8 +95,8 @@ fn check_unprotected(image: &MetadataImage, topic: &TopicImage) -> Result<(), Co
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{apply, cluster, ids, topic, with_topics};
-    use crate::{Intent, NewTopic, create_topics};
+    use crate::testing::{apply, cluster, topic, with_topics};
+    use crate::{Intent, NewTopic};
 
     #[test]
     fn topics_are_deleted_by_name_and_by_id() {
@@ -122,10 +122,7 @@ mod tests {
 
     #[test]
     fn a_protected_topic_is_deleted_only_after_its_protection_has_ended() {
-        use chronik_logic_data::feature_level::SAFE_DEFAULTS_LEVEL;
-
         use crate::alter_configs;
-        use crate::testing::founded_at;
         let setting = |value: &str| vec![(DELETION_PROTECTION.to_string(), Some(value.to_string()))];
         let replaced = |image: &MetadataImage, configs| {
             alter_configs(image, &[(ConfigResource::Topic("t".into()), configs)], Intent::Apply)
@@ -143,13 +140,5 @@ mod tests {
         }
         let image = apply(&image, &replaced(&image, setting("false")).0);
         assert_eq!(apply(&image, &delete_topics(&image, &[id]).0).topic_count(), 0);
-
-        let old = founded_at(SAFE_DEFAULTS_LEVEL - 1, &[(1, None)]);
-        let created = create_topics(&old, &protected, Intent::Apply, &mut ids(1)).1.remove(0).1.map(drop);
-        let altered = replaced(&with_topics(&old, &[topic("t", 1)]), setting("true")).1.remove(0).1;
-        assert_eq!(
-            [created, altered].map(|result| result.unwrap_err().code),
-            [ResponseError::UnsupportedVersion; 2]
-        );
     }
 }

@@ -6,7 +6,6 @@
 use std::collections::BTreeSet;
 
 use chronik_base_protocol::ids::{BrokerId, TopicId};
-use chronik_logic_data::feature_level::SAFE_DEFAULTS_LEVEL;
 use chronik_logic_data::internal_topics::INTERNAL_TOPICS;
 use chronik_logic_data::metadata::config::table::broker_setting;
 use chronik_logic_data::metadata::config::{ConfigSource, DEFAULT_FACTOR, broker_value};
@@ -26,7 +25,7 @@ pub(crate) fn wanted_at_creation(
     topic_id: TopicId,
     factor: usize,
 ) -> Option<MetadataRecord> {
-    if image.feature_level() < SAFE_DEFAULTS_LEVEL || !topic.assignments.is_empty() {
+    if !topic.assignments.is_empty() {
         return None;
     }
     let by_default = || {
@@ -119,6 +118,7 @@ pub(crate) fn grow(image: &MetadataImage) -> Result<Vec<MetadataRecord>, Control
 
 #[cfg(test)]
 mod tests {
+    use chronik_logic_data::feature_level::SAFE_DEFAULTS_LEVEL;
     use chronik_logic_data::internal_topics::OFFSETS_TOPIC;
     use chronik_logic_data::metadata::ConfigResource;
     use chronik_logic_data::metadata::config::{MIN_IN_SYNC, describe_topic};
@@ -128,7 +128,7 @@ mod tests {
         apply, brokers, founded_at, ids, in_sync, partition, reassigned, registered, registration, settled,
         stopped, topic, with_setting, with_topics,
     };
-    use crate::{create_internal_topic, raise_level, unregister_broker};
+    use crate::{create_internal_topic, migrate, unregister_broker};
 
     fn founded(count: i32, expected_brokers: u16) -> MetadataImage {
         apply(&brokers(count), &[MetadataRecord::SafeDefaults { expected_brokers }])
@@ -204,9 +204,14 @@ mod tests {
             settled(&registered(&registered(&image, &registration(2)), &registration(3)))
         };
         assert_eq!(factor(&early(founded(1, 1))), [3]);
-        let old = early(founded_at(SAFE_DEFAULTS_LEVEL - 1, &[(1, None)]));
+
+        // Metadata below this level does not say how many replicas a topic should have.
+        let old = founded_at(SAFE_DEFAULTS_LEVEL - 1, &[(1, None)]);
+        let mut created = create_internal_topic(&old, OFFSETS_TOPIC, &mut ids(1)).0;
+        created.retain(|record| !matches!(record, MetadataRecord::WantedReplicas { .. }));
+        let old =
+            settled(&registered(&registered(&apply(&old, &created), &registration(2)), &registration(3)));
         assert_eq!(factor(&old), [1]);
-        let raised = raise_level(&old, SAFE_DEFAULTS_LEVEL, |_| Some(SAFE_DEFAULTS_LEVEL)).unwrap();
-        assert_eq!(factor(&settled(&apply(&old, &raised))), [3]);
+        assert_eq!(factor(&settled(&apply(&old, &migrate(&old).0))), [3]);
     }
 }

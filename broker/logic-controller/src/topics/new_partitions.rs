@@ -113,7 +113,7 @@ pub(crate) fn added_partitions(
         numbers.clone().zip(partitions).map(|(number, p)| p.record(topic.id, number)).collect();
     // Partitions whose replicas the client has chosen are marked, so that balancing leaves them alone.
     if request.assignments.is_some() {
-        records.extend(assigned_by_hand(image, topic.id, numbers));
+        records.extend(assigned_by_hand(topic.id, numbers));
     }
     Ok(records)
 }

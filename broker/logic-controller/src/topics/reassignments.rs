@@ -6,16 +6,15 @@
 use std::collections::BTreeMap;
 
 use chronik_base_protocol::ids::{BrokerId, TopicIdPartition};
-use chronik_logic_data::feature_level::{MAINTENANCE_LEVEL, MANUAL_MARKS_LEVEL};
 use chronik_logic_data::metadata::image::NO_LEADER;
 use chronik_logic_data::metadata::{MetadataImage, MetadataRecord, PartitionImage, Reassignment, TopicImage};
 use kafka_protocol::error::ResponseError;
 
 use super::growth::with_growth_ended;
 use super::reject;
+use crate::ControllerError;
 use crate::placement::check_assignment;
 use crate::replicas::{ChosenBy, Located, NewEpoch, manual_assignment, partition_change, with_leader};
-use crate::{ControllerError, require_level};
 
 /// The requested replicas of one partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -58,10 +57,10 @@ fn reassign_one(
     let is_cancelled = request.target.is_none() || request.is_planned && target == p.original();
     let is_manual = !request.is_planned;
     let mark = if is_cancelled {
-        restored_mark(image, (topic, number, p))
+        restored_mark((topic, number, p))
     } else if is_manual != p.is_manual {
         let chosen_by = if is_manual { ChosenBy::Person } else { ChosenBy::Controller };
-        manual_assignment(image, TopicIdPartition { topic_id: topic.id, partition: number }, chosen_by)
+        Some(manual_assignment(TopicIdPartition { topic_id: topic.id, partition: number }, chosen_by))
     } else {
         None
     };
@@ -70,11 +69,9 @@ fn reassign_one(
         return Ok(mark.filter(|_| is_manual).into_iter().collect());
     }
 
-    require_level(image, MAINTENANCE_LEVEL, "Moving replicas")?;
     let mut next = moving_to(topic, p, target.to_vec());
     if let Some(moving) = &mut next.reassignment
         && mark.is_some()
-        && image.feature_level() >= MANUAL_MARKS_LEVEL
     {
         // A cancellation restores the mark from before the move.
         moving.was_manual.get_or_insert(p.is_manual);
@@ -113,13 +110,10 @@ fn requested_target<'a>(
 }
 
 /// The record that gives a partition its earlier mark when its reassignment is cancelled.
-pub(crate) fn restored_mark(
-    image: &MetadataImage,
-    (topic, partition, p): Located<'_>,
-) -> Option<MetadataRecord> {
+pub(crate) fn restored_mark((topic, partition, p): Located<'_>) -> Option<MetadataRecord> {
     let was_manual = p.reassignment.as_ref()?.was_manual.filter(|was_manual| *was_manual != p.is_manual)?;
     let chosen_by = if was_manual { ChosenBy::Person } else { ChosenBy::Controller };
-    manual_assignment(image, TopicIdPartition { topic_id: topic.id, partition }, chosen_by)
+    Some(manual_assignment(TopicIdPartition { topic_id: topic.id, partition }, chosen_by))
 }
 
 /// The records that leave a topic's partitions to balancing again.
@@ -148,8 +142,7 @@ pub fn release_manual_assignments(
             records.extend(partition_change(topic, partition, p, next, NewEpoch::IfNeeded)?);
         }
         if p.is_manual {
-            records.extend(manual_assignment(
-                image,
+            records.push(manual_assignment(
                 TopicIdPartition { topic_id: topic.id, partition },
                 ChosenBy::Controller,
             ));
@@ -255,10 +248,10 @@ mod tests {
 
     #[test]
     fn invalid_requests_get_kafkas_errors() {
-        let image = replicated(&founded_at(2, &[(1, None), (2, None)]), "t", &[1], 1);
+        let image = replicated(&brokers(2), "t", &[1], 1);
         use ResponseError::*;
         type Case<'a> = (&'a str, i32, Option<&'a [i32]>, ResponseError, &'a str);
-        let cases: [Case<'_>; 9] = [
+        let cases: [Case<'_>; 8] = [
             ("u", 0, Some(&[1]), UnknownTopicOrPartition, "topic named u"),
             ("t", 1, Some(&[1]), UnknownTopicOrPartition, "partition t:1"),
             ("t", -1, None, UnknownTopicOrPartition, "partition t:-1"),
@@ -267,7 +260,6 @@ mod tests {
             ("t", 0, Some(&[9]), InvalidReplicaAssignment, "no such broker is registered"),
             ("t", 0, Some(&[1, 1]), InvalidReplicaAssignment, "more than once"),
             ("t", 0, Some(&[1, 2]), InvalidReplicationFactor, "from 1 to 2"),
-            ("t", 0, Some(&[2]), UnsupportedVersion, "needs feature level 3"),
         ];
         for (name, partition, target, code, words) in cases {
             let request =

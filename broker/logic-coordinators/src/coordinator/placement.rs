@@ -19,7 +19,7 @@ pub fn partition_of_id(topic: &TopicImage, id: &str) -> Option<i32> {
 #[cfg(test)]
 mod tests {
     use chronik_logic_controller::create_internal_topic;
-    use chronik_logic_controller::testing::{apply, cluster, founded_at, ids};
+    use chronik_logic_controller::testing::{apply, cluster, ids};
     use chronik_logic_data::internal_topics::{OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
     use chronik_logic_data::metadata::{MetadataImage, MetadataRecord};
 
@@ -40,9 +40,13 @@ mod tests {
         ("polygenelubricants", 0, 0),
     ];
 
-    fn check(image: &MetadataImage, partition: impl Fn(&(&str, i32, i32)) -> i32) {
+    fn check(has_kafka_placement: bool, partition: impl Fn(&(&str, i32, i32)) -> i32) {
+        let image = &cluster(&[(1, None)]);
         for name in [OFFSETS_TOPIC, TRANSACTIONS_TOPIC] {
-            let (records, created) = create_internal_topic(image, name, &mut ids(1));
+            let (mut records, created) = create_internal_topic(image, name, &mut ids(1));
+            records.retain(|record| {
+                has_kafka_placement || !matches!(record, MetadataRecord::KafkaPlacement { .. })
+            });
             created.unwrap();
             let made = apply(image, &records);
             let reopened =
@@ -58,17 +62,12 @@ mod tests {
 
     #[test]
     fn ids_belong_to_the_same_partitions_as_in_kafka() {
-        check(&cluster(&[(1, None)]), |(_, kafka, _)| *kafka);
+        check(true, |(_, kafka, _)| *kafka);
     }
 
     #[test]
-    fn clusters_of_feature_level_1_keep_their_partitions() {
-        let level_1 = founded_at(1, &[(1, None)]);
-        check(&level_1, |(_, _, level_1)| *level_1);
-        // Their metadata has no record that the program of that time does not know.
-        let (records, _) = create_internal_topic(&level_1, OFFSETS_TOPIC, &mut ids(1));
-        let newer = |record: &MetadataRecord| matches!(record, MetadataRecord::KafkaPlacement { .. });
-        assert!(!records.iter().any(newer));
+    fn topics_from_feature_level_1_keep_their_partitions() {
+        check(false, |(_, _, level_1)| *level_1);
     }
 
     #[test]

@@ -59,9 +59,8 @@ pub struct PartitionLag {
 pub struct Unread {
     pub high_watermark: Offset,
     pub oldest: Oldest,
-    /// The start and the end of the log. Older brokers do not send them.
-    #[serde(default)]
-    pub bounds: Option<(Offset, Offset)>,
+    /// The start and the end of the log.
+    pub bounds: (Offset, Offset),
 }
 
 /// The first batch that a consumer would be given.
@@ -105,7 +104,7 @@ impl PartitionLag {
     pub fn answered(&mut self, unread: Unread) {
         if self.committed.is_none() {
             // A new leader's high watermark may be too low, and old records would count as new ones.
-            self.first_end.get_or_insert(unread.bounds.map_or(unread.high_watermark, |(_, log_end)| log_end));
+            self.first_end.get_or_insert(unread.bounds.1);
         }
         self.unread = Some(unread);
     }
@@ -175,7 +174,7 @@ pub fn records<'a>(mut partitions: impl Iterator<Item = &'a PartitionLag>) -> Op
 pub fn uncommitted_records<'a>(partitions: impl Iterator<Item = &'a PartitionLag>) -> Option<i64> {
     partitions.filter(|p| p.committed.is_none()).try_fold(0_i64, |sum, p| {
         let Unread { high_watermark, bounds, .. } = p.unread?;
-        Some(sum.saturating_add(high_watermark.saturating_sub(bounds?.0).max(0)))
+        Some(sum.saturating_add(high_watermark.saturating_sub(bounds.0).max(0)))
     })
 }
 

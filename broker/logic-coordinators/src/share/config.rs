@@ -1,13 +1,7 @@
 //! The settings of a share group that the leaders of its partitions need.
 
-use chronik_logic_data::feature_level::SHARE_GROUPS_LEVEL;
 use chronik_logic_data::metadata::MetadataImage;
 use chronik_logic_data::metadata::config::groups::{self, OffsetReset};
-
-/// Whether the cluster can have share groups.
-pub fn is_enabled(image: &MetadataImage) -> bool {
-    image.feature_level() >= SHARE_GROUPS_LEVEL
-}
 
 /// The settings of one share group. The comments give Kafka's names.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -37,9 +37,8 @@ impl Context<'_> {
         &mut self,
         transactions: &mut Transactions,
         id: &StrBytes,
-        mut transaction: Transaction,
+        transaction: Transaction,
     ) -> Result<(), ResponseError> {
-        transaction.not_aborted_since.take_if(|_| !self.config.tracks_aborts);
         let record = Record { key: record::key(id), value: Some(transaction.encode()) };
         let may_grow = matches!(transaction.state, State::Empty | State::Ongoing);
         if may_grow && record.size() + GROWTH_BYTES > self.config.max_batch_bytes {

@@ -24,7 +24,6 @@ use std::sync::Arc;
 use chronik_base_protocol::ids::{ProducerEpoch, ProducerId};
 use chronik_logic_data::clock::Now;
 use chronik_logic_data::expired::Expired;
-use chronik_logic_data::feature_level::LOSSES_LEVEL;
 use chronik_logic_data::log::{NotAborted, Transactor};
 use context::Context;
 use expiry::Timer;
@@ -56,8 +55,6 @@ pub struct TxnConfig {
     pub max_batch_bytes: usize,
     /// See [`Limits::has_room`].
     pub has_room: bool,
-    /// Whether the feature level allows the records to say since when a producer has aborted nothing.
-    pub tracks_aborts: bool,
 }
 
 impl Default for TxnConfig {
@@ -69,7 +66,6 @@ impl Default for TxnConfig {
             remove_expired_interval_ms: 3_600_000,
             max_batch_bytes: 1_048_576,
             has_room: true,
-            tracks_aborts: false,
         }
     }
 }
@@ -234,10 +230,6 @@ impl Shard {
     pub fn set_limits(&mut self, limits: Limits) {
         self.config.max_batch_bytes = limits.batch_bytes_max;
         self.config.has_room = limits.has_room;
-    }
-
-    pub fn set_feature_level(&mut self, level: u16) {
-        self.config.tracks_aborts = level >= LOSSES_LEVEL;
     }
 
     /// About how much memory the transactional ids take, without the partitions of open transactions.

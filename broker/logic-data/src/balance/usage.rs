@@ -48,9 +48,8 @@ pub struct LoadReport {
     pub has_rates: bool,
     /// Its replicas, and the partitions that it has recently led, by their numbers. Empty and idle ones are left out.
     pub topics: PerPartition<PartitionLoad>,
-    /// In how many thousandths of the time that its rates cover it has led partitions. Older versions do not say.
-    #[serde(default)]
-    pub led_permille: Option<PerPartition<u16>>,
+    /// In how many thousandths of the time that its rates cover it has led partitions.
+    pub led_permille: PerPartition<u16>,
     #[serde(default)]
     pub file_system: Option<FileSystem>,
     /// It has tiered replicas, but has not been able to verify the store.
@@ -156,8 +155,7 @@ impl Usage {
     fn scale_to_whole_time(&mut self, reports: &[(BrokerId, LoadReport)]) {
         let mut led_permille = BTreeMap::<TopicId, BTreeMap<i32, u64>>::new();
         for (_, report) in reports {
-            let Some(topics) = &report.led_permille else { return };
-            for (topic, partitions) in topics {
+            for (topic, partitions) in &report.led_permille {
                 let sums = led_permille.entry(*topic).or_default();
                 for (number, permille) in partitions {
                     *sums.entry(*number).or_default() += u64::from(*permille);

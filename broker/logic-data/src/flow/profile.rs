@@ -89,7 +89,7 @@ pub struct WalProfile {
     pub max_queue_records: u64,
     pub max_queue_bytes: u64,
     pub ack: AckMode,
-    /// `None` unless it was set, which needs [`WEIGHTS_LEVEL`](crate::feature_level::WEIGHTS_LEVEL). See [`WalProfile::weight_as`].
+    /// `None` unless it was set. See [`WalProfile::weight_as`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub weight: Option<u32>,
 }

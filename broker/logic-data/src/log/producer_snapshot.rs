@@ -6,32 +6,20 @@ use chronik_base_protocol::ids::{ProducerEpoch, ProducerId};
 
 use super::codec::{Reader, SnapshotError, Writer};
 use super::producer_state::{BATCHES_KEPT, Batch, KnownCrc, Producer, ProducerStateMap};
-use crate::feature_level::BATCH_CHECKSUMS_LEVEL;
 
 /// Version 1 had no transactions, version 2 no checksums of batches. The [`UndoLog`](super::UndoLog) has the same versions.
 pub(super) const VERSION: u16 = 3;
 
-/// The oldest format version that can store all fields of `batches`, as far as the feature level allows.
-pub(super) fn version_for<'a>(feature_level: u16, mut batches: impl Iterator<Item = &'a Batch>) -> u16 {
-    if feature_level >= BATCH_CHECKSUMS_LEVEL && batches.any(|batch| batch.crc.0.is_some()) {
-        VERSION
-    } else {
-        2
-    }
-}
-
 impl ProducerStateMap {
     /// A snapshot at `end_offset`. It may be used only with a log that reaches that offset: before writing it, wait
     /// until all earlier batches are durable.
-    pub fn encode(&self, feature_level: u16) -> Vec<u8> {
-        let version =
-            version_for(feature_level, self.producers.values().flat_map(|producer| &producer.batches));
-        let mut out = Writer::new(version);
+    pub fn encode(&self) -> Vec<u8> {
+        let mut out = Writer::new(VERSION);
         out.put(self.end_offset.to_be_bytes());
         out.put((self.len() as i32).to_be_bytes());
         for (id, producer) in &self.producers {
             out.put(id.0.to_be_bytes());
-            write_producer(&mut out, producer, version);
+            write_producer(&mut out, producer);
         }
         out.seal()
     }
@@ -66,7 +54,7 @@ impl ProducerStateMap {
     }
 }
 
-pub(super) fn write_producer(out: &mut Writer, producer: &Producer, version: u16) {
+pub(super) fn write_producer(out: &mut Writer, producer: &Producer) {
     out.put(producer.epoch.0.to_be_bytes());
     out.put(producer.last_append_ms.to_be_bytes());
     out.put(producer.ongoing.unwrap_or(-1).to_be_bytes());
@@ -74,21 +62,19 @@ pub(super) fn write_producer(out: &mut Writer, producer: &Producer, version: u16
     out.put(producer.coordinator_epoch.to_be_bytes());
     out.put([producer.batches.len() as u8]);
     for batch in &producer.batches {
-        write_batch(out, batch, version);
+        write_batch(out, batch);
     }
 }
 
-pub(super) fn write_batch(out: &mut Writer, batch: &Batch, version: u16) {
+pub(super) fn write_batch(out: &mut Writer, batch: &Batch) {
     out.put(batch.base_sequence.to_be_bytes());
     out.put(batch.last_sequence.to_be_bytes());
     out.put(batch.base_offset.to_be_bytes());
     out.put(batch.last_offset.to_be_bytes());
     out.put(batch.append_time_ms.to_be_bytes());
-    if version >= 3 {
-        out.put([u8::from(batch.crc.0.is_some())]);
-        if let Some(crc) = batch.crc.0 {
-            out.put(crc.to_be_bytes());
-        }
+    out.put([u8::from(batch.crc.0.is_some())]);
+    if let Some(crc) = batch.crc.0 {
+        out.put(crc.to_be_bytes());
     }
 }
 

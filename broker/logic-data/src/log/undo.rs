@@ -7,9 +7,7 @@ use chronik_base_protocol::ids::{Offset, ProducerId};
 use chronik_base_protocol::record_batch::BatchHeader;
 
 use super::codec::{Reader, SnapshotError, Writer};
-use super::producer_snapshot::{
-    VERSION, read_batch, read_producer, version_for, write_batch, write_producer,
-};
+use super::producer_snapshot::{VERSION, read_batch, read_producer, write_batch, write_producer};
 use super::producer_state::{BATCHES_KEPT, Batch, Producer, ProducerStateMap};
 
 /// A client normally has at most five batches in flight. This limits the memory for clients that do not wait for commits.
@@ -24,17 +22,6 @@ enum Before {
     /// The producer had the same epoch and marker. If it had five batches, this is the oldest one, which was displaced.
     Continued(Option<Batch>),
     Whole(Box<Producer>),
-}
-
-impl Before {
-    fn batches(&self) -> impl Iterator<Item = &Batch> {
-        let (displaced, whole) = match self {
-            Before::Unknown => (None, None),
-            Before::Continued(displaced) => (displaced.as_ref(), None),
-            Before::Whole(producer) => (None, Some(&producer.batches)),
-        };
-        displaced.into_iter().chain(whole.into_iter().flatten())
-    }
 }
 
 /// See the module's documentation. Ordered by the offsets of the batches.
@@ -95,14 +82,12 @@ impl UndoLog {
     }
 
     /// Encodes the entries; the result is empty if there are none.
-    pub fn encode(&self, feature_level: u16) -> Vec<u8> {
+    pub fn encode(&self) -> Vec<u8> {
         if self.0.is_empty() {
             return Vec::new();
         }
 
-        let batches = self.0.iter().flat_map(|(.., before)| before.batches());
-        let version = version_for(feature_level, batches);
-        let mut out = Writer::new(version);
+        let mut out = Writer::new(VERSION);
         out.put((self.0.len() as i32).to_be_bytes());
 
         for (offset, id, before) in &self.0 {
@@ -113,11 +98,11 @@ impl UndoLog {
                 Before::Continued(None) => out.put([1]),
                 Before::Continued(Some(batch)) => {
                     out.put([2]);
-                    write_batch(&mut out, batch, version);
+                    write_batch(&mut out, batch);
                 }
                 Before::Whole(producer) => {
                     out.put([3]);
-                    write_producer(&mut out, producer, version);
+                    write_producer(&mut out, producer);
                 }
             }
         }

@@ -126,8 +126,8 @@ impl MetadataImage {
         for record in batches.iter().flat_map(|batch| batch.iter()).chain(records) {
             match delta.replay(record) {
                 Ok(()) => {}
-                // Only a batch that begins with `DecidedIn` may be skipped. The controller writes that record from
-                // `SEVERAL_BROKERS_LEVEL` on. Below that level there is only one broker, and a contradiction is an error.
+                // Only a batch that begins with `DecidedIn` may be skipped. Batches without that record
+                // were written at feature level 1, which had only one broker, so a contradiction in them is an error.
                 Err(MetadataError::Inconsistent(why)) if decided_in.is_some() => {
                     return skip(base, None, Applied::Contradictory(why));
                 }

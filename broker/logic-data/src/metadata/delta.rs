@@ -546,8 +546,8 @@ impl MetadataDelta<'_> {
             unreachable!("called only for PartitionChange records")
         };
 
-        // A partition that loses its leader remembers it as `last_leader`, but only from this feature level on: older
-        // versions could not read that in a snapshot.
+        // A partition that loses its leader remembers it as `last_leader`, but only from this feature level on: the
+        // replay of older records must give the image that their snapshots have.
         let keeps_last_leader = self.next.feature_level >= SAFE_DEFAULTS_LEVEL;
         self.edit_topic(*topic_id, |topic| {
             let name = topic.name.clone();

@@ -69,7 +69,7 @@ pub struct Reassignment {
     pub original: Vec<BrokerId>,
     pub target: Vec<BrokerId>,
     /// If the move has changed the partition's [`MetadataRecord::ManualAssignment`], the earlier value, which
-    /// cancelling restores. From [`crate::feature_level::MANUAL_MARKS_LEVEL`] on.
+    /// cancelling restores.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub was_manual: Option<bool>,
 }
@@ -80,7 +80,7 @@ pub struct Reassignment {
 pub struct LogDir {
     pub path: String,
     pub cordoned: bool,
-    /// The machine that has the disk (`chronik.placement.node`). From [`crate::feature_level::BALANCE_LEVEL`] on.
+    /// The machine that has the disk (`chronik.placement.node`).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<String>,
 }
@@ -181,13 +181,13 @@ pub enum MetadataRecord {
         number: usize,
         is_last: bool,
     },
-    /// A disk may take part in the metadata quorum, with a generation that no other disk ever gets. From
-    /// [`crate::feature_level::INTEGRITY_LEVEL`] on, a disk that was restored from a backup gets a greater one.
+    /// A disk may take part in the metadata quorum, with a generation that no other disk ever gets. A disk that was
+    /// restored from a backup gets a greater one.
     DiskGeneration {
         disk_uuid: DiskUuid,
         generation: u32,
     },
-    /// The last start on a disk. From [`crate::feature_level::INTEGRITY_LEVEL`] on.
+    /// The last start on a disk.
     DiskStart {
         disk_uuid: DiskUuid,
         start: DiskStart,
@@ -246,8 +246,7 @@ pub enum MetadataRecord {
         broker_id: BrokerId,
         state: Maintenance,
     },
-    /// A running broker cannot do all of its work; `None`: it has recovered. From
-    /// [`crate::feature_level::INTEGRITY_LEVEL`] on.
+    /// A running broker cannot do all of its work; `None`: it has recovered.
     Impairment {
         broker_id: BrokerId,
         broker_epoch: BrokerEpoch,
@@ -334,20 +333,17 @@ pub enum MetadataRecord {
         topic_id: TopicId,
         partition: i32,
         leader_epoch: LeaderEpoch,
-        /// See [`PartitionImage::is_loss_accepted`](super::PartitionImage::is_loss_accepted). From
-        /// [`crate::feature_level::LOSSES_LEVEL`] on.
+        /// See [`PartitionImage::is_loss_accepted`](super::PartitionImage::is_loss_accepted).
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         is_loss_accepted: bool,
     },
-    /// The broker that led a partition before it had no leader. Only in snapshots, from
-    /// [`crate::feature_level::SAFE_DEFAULTS_LEVEL`] on.
+    /// The broker that led a partition before it had no leader. Only in snapshots.
     LastLeader {
         topic_id: TopicId,
         partition: i32,
         broker_id: BrokerId,
     },
-    /// Whether a person has chosen the partition's replicas, which balancing then leaves alone. From
-    /// [`crate::feature_level::BALANCE_LEVEL`] on.
+    /// Whether a person has chosen the partition's replicas, which balancing then leaves alone.
     ManualAssignment {
         topic_id: TopicId,
         partition: i32,

@@ -114,7 +114,7 @@ impl Follower {
         if log.is_incomplete() {
             let may_count = self.is_candidate || log.is_withdrawn_in(self.epoch);
             // `flushed: -1` keeps the replica out of the ISR, even if the leader's log is empty.
-            return (!may_count).then_some(Fetch { flushed: -1, high_watermark: Some(0), ..fetch });
+            return (!may_count).then_some(Fetch { flushed: -1, ..fetch });
         }
 
         let mut flushed = log.durable_end();
@@ -124,7 +124,7 @@ impl Follower {
             last_epoch: log.last_epoch(),
             flushed,
             log_start: log.log_start(),
-            high_watermark: Some(log.high_watermark()),
+            high_watermark: log.high_watermark(),
             copy_of: log.copy_of(),
             ..fetch
         })
@@ -147,18 +147,14 @@ impl Follower {
 
         match &answer.found {
             // `Deleted` means that this log cannot be continued, and is replaced by an empty one that starts at `begins`.
-            FetchResult::Deleted { begins, restart: Some(restart) } => {
+            FetchResult::Deleted { begins, restart } => {
                 if let RestartReason::Unproven { known_from } = restart.why {
                     self.check_cut(known_from, log)?;
                 }
                 self.replace(log, *begins, &restart.state, now_ms)
             }
-            // An incomplete log may lack committed records, so it is replaced even if the response has no `restart`.
-            // A leader of an earlier version never sends one.
+            // An incomplete log may lack committed records, so it is never continued, whatever the response says.
             _ if log.is_incomplete() => self.replace(log, 0, &StartState::default(), now_ms),
-            FetchResult::Deleted { begins, restart: None } => {
-                self.replace(log, *begins, &StartState::default(), now_ms)
-            }
             FetchResult::Records { high_watermark, held_from, .. } => {
                 simulated_bug!(TruncatedByHighWatermark
                     if log.last_epoch() < Some(self.epoch) && log.high_watermark() < log.log_end()
@@ -226,7 +222,6 @@ fn asks_for_the_same(sent: &Fetch, now: &Fetch) -> bool {
         && sent.from == now.from
         && sent.last_epoch == now.last_epoch
         && is_incomplete(sent) == is_incomplete(now);
-    // A leader of an earlier version returns the request without its optional fields.
-    let is_same_copy = sent.high_watermark.is_none() || now.copy_of.is_none_or(|id| sent.copy_of == Some(id));
+    let is_same_copy = now.copy_of.is_none_or(|id| sent.copy_of == Some(id));
     has_same_end && is_same_copy
 }

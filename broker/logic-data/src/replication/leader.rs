@@ -127,7 +127,7 @@ impl Leader {
         let common_end = || log.leader_epochs().end_offset_for(fetch.last_epoch?, log.log_end());
         simulated_bug!(RestoredDiskLeads => return false);
         log.high_watermark() <= self.start
-            && fetch.high_watermark > Some(self.start)
+            && fetch.high_watermark > self.start
             && fetch.leader_epoch == self.epoch
             && fetch.last_epoch >= self.unclean_epoch
             && self.replicas.contains(&follower)

@@ -5,8 +5,6 @@
 //! [`Answer`] has the next records, or says where the two logs differ ([`follower`]). The records may be on their way to the
 //! leader's disk, too, so that all replicas flush at the same time.
 //!
-//! Brokers of feature level 4 neither send nor read the optional fields.
-//!
 //! A [`Restart`] is about a follower's log, not its process: the log is replaced by an empty one. The *tier* is the object store
 //! to which leaders upload their logs.
 
@@ -48,11 +46,10 @@ pub struct Fetch {
     pub last_epoch: Option<LeaderEpoch>,
     /// The end of the follower's flushed log; -1 if the log is incomplete.
     pub flushed: Offset,
-    /// The follower's log start offset. Followers of earlier versions apply retention by themselves.
+    /// The follower's log start offset.
     pub log_start: Offset,
-    /// The follower's high watermark. Older followers omit it, and do not support a [`Restart`] either.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub high_watermark: Option<Offset>,
+    /// The follower's high watermark.
+    pub high_watermark: Offset,
     /// [`PartitionLog::copy_of`]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub copy_of: Option<u64>,
@@ -62,11 +59,6 @@ pub struct Fetch {
 }
 
 impl Fetch {
-    /// Whether the follower understands a [`Restart`]. The versions that do also send their high watermark.
-    fn supports_restart(&self) -> bool {
-        self.high_watermark.is_some()
-    }
-
     /// Whether the follower may lack committed records. It then sends -1 as its flushed end.
     fn has_incomplete_log(&self) -> bool {
         self.flushed < 0
@@ -74,7 +66,6 @@ impl Fetch {
 
     /// The offset at which the leader's known epochs begin, if the follower's last epoch is too old to compare the two logs.
     fn unproven_from(&self, log: &PartitionLog) -> Option<Offset> {
-        self.high_watermark?;
         log.leader_epochs().forgotten_until(self.last_epoch?)
     }
 }
@@ -118,11 +109,7 @@ pub enum FetchResult {
     /// follower's last one, and ends at `end` (KIP-279, KIP-320).
     Diverges { epoch: LeaderEpoch, end: Offset },
     /// The follower's log cannot be continued, and is replaced by an empty one that begins here.
-    Deleted {
-        begins: Offset,
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        restart: Option<Box<Restart>>,
-    },
+    Deleted { begins: Offset, restart: Box<Restart> },
 }
 
 /// Tells a follower to resynchronize: why, and with which state.
@@ -149,6 +136,12 @@ pub enum RestartReason {
 }
 
 impl FetchResult {
+    /// The response that restarts an incomplete log at `begins`, without any state. For tests.
+    pub fn restart_at(begins: Offset) -> FetchResult {
+        let restart = Restart { why: RestartReason::Incomplete, state: StartState::default() };
+        FetchResult::Deleted { begins, restart: Box::new(restart) }
+    }
+
     /// The response to a follower whose log does not diverge. `batches` must be read before this call, at the offset
     /// that [`Leader::fetched`] has returned. If the log has changed since the read, the follower then learns of it.
     ///
@@ -156,13 +149,7 @@ impl FetchResult {
     ///
     /// `is_store_verified` says that the object store is known to belong to this cluster's metadata. Only then does a new
     /// replica begin at the tier's end. Otherwise the leader's records may be the last copies, which a reassignment would delete.
-    pub fn records(
-        to: &Fetch,
-        batches: Bytes,
-        log: &PartitionLog,
-        feature_level: u16,
-        is_store_verified: bool,
-    ) -> FetchResult {
+    pub fn records(to: &Fetch, batches: Bytes, log: &PartitionLog, is_store_verified: bool) -> FetchResult {
         let tiered_end = log.tiered_end().filter(|_| is_store_verified);
         let log_start = log.log_start();
         let removals = log.removals();
@@ -171,15 +158,8 @@ impl FetchResult {
         let begins = first.unwrap_or(log_start);
         let lacks_deleted = log_start > to.from && begins > to.from;
 
-        // A follower of an earlier version cannot take a start state. It only skips what is deleted.
-        if !to.supports_restart() && lacks_deleted {
-            return FetchResult::Deleted { begins, restart: None };
-        }
-
         // The reason why the follower's log cannot be continued, if there is one.
-        let why = if !to.supports_restart() {
-            None
-        } else if to.has_incomplete_log() {
+        let why = if to.has_incomplete_log() {
             Some(RestartReason::Incomplete)
         } else if let Some(known_from) = to.unproven_from(log) {
             // The follower's last epoch is too old to compare the two logs.
@@ -204,9 +184,9 @@ impl FetchResult {
 
         // The follower begins again, with what this log knows about the records before that offset.
         let begins = tiered_end.unwrap_or(begins.min(log_start));
-        let mut state = log.start_state(begins, feature_level);
+        let mut state = log.start_state(begins);
         simulated_bug!(TieredReplicaWithoutProducers if tiered_end.is_some() => state.producers.clear());
-        FetchResult::Deleted { begins, restart: Some(Box::new(Restart { why, state })) }
+        FetchResult::Deleted { begins, restart: Box::new(Restart { why, state }) }
     }
 
     /// A response with these batches, and the leader's high watermark, log start and [`PartitionLog::held_from`].
@@ -221,7 +201,7 @@ impl FetchResult {
     pub fn bytes(&self) -> Option<&Bytes> {
         match self {
             FetchResult::Records { batches, .. } => Some(batches),
-            FetchResult::Deleted { restart, .. } => restart.as_ref().map(|restart| &restart.state.producers),
+            FetchResult::Deleted { restart, .. } => Some(&restart.state.producers),
             FetchResult::Diverges { .. } => None,
         }
     }
@@ -230,8 +210,8 @@ impl FetchResult {
     pub fn attach(&mut self, bytes: Bytes) {
         match self {
             FetchResult::Records { batches, .. } => *batches = bytes,
-            FetchResult::Deleted { restart: Some(restart), .. } => restart.state.producers = bytes,
-            FetchResult::Deleted { restart: None, .. } | FetchResult::Diverges { .. } => {}
+            FetchResult::Deleted { restart, .. } => restart.state.producers = bytes,
+            FetchResult::Diverges { .. } => {}
         }
     }
 }

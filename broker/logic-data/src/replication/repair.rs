@@ -16,8 +16,7 @@ pub struct RepairRequest {
     /// The requester replaces its whole log. The source must have no damage, and the range no undecided transactions.
     pub is_whole_copy: bool,
     /// The requester verifies the leader epoch of each batch. So the source searches its whole disk: it also sends records that
-    /// it does not know to be committed or that are no longer in its log, and answers although it is damaged itself. From
-    /// [`crate::feature_level::LOSSES_LEVEL`] on.
+    /// it does not know to be committed or that are no longer in its log, and answers although it is damaged itself.
     #[serde(default, rename = "is_fenced", skip_serializing_if = "std::ops::Not::not")]
     pub is_search: bool,
 }

@@ -11,7 +11,6 @@ use chronik_base_protocol::ids::{
 use chronik_base_protocol::record_batch::{BatchBuilder, BatchHeader, Batches, Crc, EndMarker, patch_base};
 
 use super::*;
-use crate::feature_level::FEATURE_LEVEL;
 use crate::log::{Effect, PartitionLog, Replica};
 use crate::metadata::PartitionImage;
 use crate::wal::format::{EntryKind, Item};
@@ -117,7 +116,7 @@ impl Node {
                 Ok(from) => {
                     let next = at.batches.iter().filter(|batch| offset_of(batch) >= from);
                     let batches = next.take(2).flatten().copied().collect::<Vec<u8>>();
-                    FetchResult::records(&fetch, batches.into(), at.log(), FEATURE_LEVEL, true)
+                    FetchResult::records(&fetch, batches.into(), at.log(), true)
                 }
                 Err(found) => found,
             };
@@ -127,7 +126,7 @@ impl Node {
                 (Step::Append, FetchResult::Records { batches, .. }) => self.replicate(&batches),
                 (Step::Truncate(end), _) => {
                     assert_eq!(follower.next(self.log()), None, "it waits for the truncation");
-                    let late = Answer { to: fetch, found: FetchResult::Deleted { begins: 0, restart: None } };
+                    let late = Answer { to: fetch, found: FetchResult::restart_at(0) };
                     assert_eq!(follower.answered(&late, &mut self.replica.log, 0), Ok(Step::Ignore));
                     self.truncate(end, leader.epoch());
                     cuts.push(end);
@@ -453,17 +452,15 @@ fn deleted_records_are_not_waited_for() {
     let to = fetch(2, 4, 4);
     assert_eq!(leader.fetched(BrokerId(3), &to, node.log(), 0), Some(Ok(6)));
     let sixth = || Bytes::from(node.batches[6].clone());
-    let deleted = FetchResult::records(&to, sixth(), node.log(), FEATURE_LEVEL, true);
-    assert_eq!(deleted, FetchResult::Deleted { begins: 6, restart: None });
+    let deleted = FetchResult::records(&to, sixth(), node.log(), true);
+    assert!(
+        matches!(&deleted, FetchResult::Deleted { begins: 6, restart } if restart.why == RestartReason::Deleted)
+    );
     assert!(matches!(
-        FetchResult::records(&fetch(2, 6, 6), sixth(), node.log(), FEATURE_LEVEL, true),
+        FetchResult::records(&fetch(2, 6, 6), sixth(), node.log(), true),
         FetchResult::Records { .. }
     ));
-    assert_eq!(
-        FetchResult::records(&to, Bytes::new(), node.log(), FEATURE_LEVEL, true),
-        deleted,
-        "nothing is left"
-    );
+    assert_eq!(FetchResult::records(&to, Bytes::new(), node.log(), true), deleted, "nothing is left");
 
     let mut behind = Node::with(&[(1, 4)]);
     behind.replica.follow(LeaderEpoch(2)).unwrap();
@@ -475,6 +472,6 @@ fn deleted_records_are_not_waited_for() {
     );
     behind.truncate(6, LeaderEpoch(2));
     let next = follower.next(behind.log()).unwrap();
-    assert_eq!((next.from, next.last_epoch, behind.log().log_start()), (6, None, 6));
+    assert_eq!((next.from, next.last_epoch, behind.log().log_start()), (6, Some(LeaderEpoch(1)), 6));
     assert_eq!(leader.fetched(BrokerId(3), &next, node.log(), 0), Some(Ok(6)));
 }

@@ -18,7 +18,7 @@ impl Default for Window {
 }
 
 impl Window {
-    /// The smallest window. Earlier versions always use this size.
+    /// The smallest window.
     pub const BYTES_MIN: usize = 1 << 20;
     pub const BYTES_MAX: usize = 16 << 20;
 

@@ -23,11 +23,10 @@ use crate::log::{
 use crate::simulated_bug;
 
 /// Version 1 had neither segment revisions nor compaction, version 2 no transactions, version 3 only partitions with one
-/// replica. As long as there are no others, version 3 is written, which older programs can read.
+/// replica.
 const VERSION: u32 = 4;
 /// The version of checkpoints that have a base.
 const VERSION_OF_CHANGES: u32 = 5;
-const VERSION_OF_SINGLE_REPLICAS: u32 = 3;
 
 /// The synced part of a segment file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -61,7 +60,7 @@ pub struct SegmentState {
     /// Whether it was written without a gap between its offsets. Then a gap is damage: no checksum covers the offset of a batch.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_dense: bool,
-    /// Whether the file is in the partition's fallback directory. From feature level 5 on: earlier programs do not look there.
+    /// Whether the file is in the partition's fallback directory.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub in_fallback: bool,
 }
@@ -275,23 +274,18 @@ impl Checkpoint {
         crc.is_some_and(|crc| crc.len() == 8 && crc.bytes().all(|digit| digit.is_ascii_hexdigit()))
     }
 
-    pub fn encode(&self, feature_level: u16) -> Vec<u8> {
-        let has_others = |p: &PartitionState| p.high_watermark.is_some() || p.truncated_at.0 > 0;
+    pub fn encode(&self) -> Vec<u8> {
         seal(&File {
-            version: if self.partitions.values().any(has_others) {
-                VERSION
-            } else {
-                VERSION_OF_SINGLE_REPLICAS
-            },
+            version: VERSION,
             position: self.position.0,
             base: None,
             removed: Vec::new(),
-            partitions: self.partitions.iter().map(|(id, p)| Row::of(id, p, None, feature_level)).collect(),
+            partitions: self.partitions.iter().map(|(id, p)| Row::of(id, p, None)).collect(),
         })
     }
 
     /// Encodes only what differs from `base`.
-    pub fn encode_changes(&self, base: &Base, feature_level: u16) -> Vec<u8> {
+    pub fn encode_changes(&self, base: &Base) -> Vec<u8> {
         let old = &base.checkpoint.partitions;
         let changed = self.partitions.iter().filter(|(id, p)| old.get(id) != Some(p));
         let removed = old.keys().filter(|id| !self.partitions.contains_key(id));
@@ -300,7 +294,7 @@ impl Checkpoint {
             position: self.position.0,
             base: Some(base.crc),
             removed: removed.map(|id| (id.topic_id, id.partition)).collect(),
-            partitions: changed.map(|(id, p)| Row::of(id, p, old.get(id), feature_level)).collect(),
+            partitions: changed.map(|(id, p)| Row::of(id, p, old.get(id))).collect(),
         })
     }
 
@@ -444,17 +438,12 @@ impl Row {
     }
 
     /// The row for a partition. `base` is its state in the base, if the checkpoint has one.
-    fn of(
-        id: &TopicIdPartition,
-        p: &PartitionState,
-        base: Option<&PartitionState>,
-        feature_level: u16,
-    ) -> Row {
+    fn of(id: &TopicIdPartition, p: &PartitionState, base: Option<&PartitionState>) -> Row {
         // Producers are most of a checkpoint, so only their changes are stored where that is possible.
         let now_and_before = p.producers.as_ref().zip(base.and_then(|base| base.producers.as_ref()));
         let (changed, producers_gone) = now_and_before.map(|(now, before)| now.changes_since(before)).unzip();
         let stored = changed.as_ref().or(p.producers.as_ref());
-        let producers = stored.map(|producers| to_hex(&producers.encode(feature_level))).unwrap_or_default();
+        let producers = stored.map(|producers| to_hex(&producers.encode())).unwrap_or_default();
 
         Row {
             topic_id: id.topic_id,
@@ -472,15 +461,12 @@ impl Row {
                 .collect(),
             cleaned_to: p.cleaned_to,
             fenced: p.fenced.clone(),
-            loss: p
-                .loss
-                .as_ref()
-                .map(|loss| loss.with_producers(to_hex(&loss.producers.encode(feature_level)))),
+            loss: p.loss.as_ref().map(|loss| loss.with_producers(to_hex(&loss.producers.encode()))),
             high_watermark: p.high_watermark,
             uncommitted: p.uncommitted.iter().map(uncommitted_row).collect(),
             truncated_at: p.truncated_at.0,
             incomplete: p.incomplete,
-            undo: to_hex(&p.undo.encode(feature_level)),
+            undo: to_hex(&p.undo.encode()),
             removals: (p.cleaned_to > 0 || p.removals != Removals::default()).then_some(p.removals),
         }
     }

@@ -10,7 +10,6 @@ use chronik_base_protocol::record_batch::{BatchBuilder, BatchHeader, Verified, p
 
 use super::checkpoint::{Base, Checkpoint, CheckpointError, PartitionState, SegmentState};
 use super::replay::Replay;
-use crate::feature_level::FEATURE_LEVEL;
 use crate::log::{AbortedTransaction, EndMarker};
 use crate::wal::format::{EntryKind, GroupHeader, Item};
 use crate::wal::recovery::{FoundGroup, Hole, Remains, Row};
@@ -52,7 +51,7 @@ fn a_checkpoint_reads_back_and_damage_is_noticed() {
         p.loss = Some(loss);
         p.aborted = vec![aborted(5, 0, 2, 1), aborted(6, 1, 4, 5)];
     }
-    let bytes = c.encode(FEATURE_LEVEL);
+    let bytes = c.encode();
     assert_eq!(Checkpoint::decode(&bytes, &mut |_| None).unwrap(), c);
     for at in [3, 12, bytes.len() / 2, bytes.len() - 1] {
         let mut damaged = bytes.clone();
@@ -74,7 +73,7 @@ fn a_checkpoint_with_a_base_has_only_what_has_changed() {
     let state = |producers| PartitionState { producers: Some(producers), ..PartitionState::default() };
     let partitions = (0..10).map(|number| (tp(number), state(producers.clone()))).collect();
     let mut c = Checkpoint { position: WalPosition(0), partitions };
-    let whole = c.encode(FEATURE_LEVEL);
+    let whole = c.encode();
     let base = Base::new(c.clone(), &whole);
 
     [500, 2000].into_iter().for_each(|id| write(&mut producers, id));
@@ -87,11 +86,11 @@ fn a_checkpoint_with_a_base_has_only_what_has_changed() {
         (tp(3), PartitionState::default()),
         (tp(10), PartitionState::default()),
     ]);
-    let changes = c.encode_changes(&base, FEATURE_LEVEL);
+    let changes = c.encode_changes(&base);
     assert!(changes.len() < 2_000 && whole.len() > 1_000_000, "{}", changes.len());
     let mut read = |name: &str| (name == base.file_name()).then(|| whole.clone());
     assert_eq!(Checkpoint::decode(&changes, &mut read).unwrap(), c);
-    for other in [None, Some(c.encode(FEATURE_LEVEL)), Some(whole[..whole.len() - 1].to_vec())] {
+    for other in [None, Some(c.encode()), Some(whole[..whole.len() - 1].to_vec())] {
         let error = Checkpoint::decode(&changes, &mut |_| other.clone()).unwrap_err();
         assert!(error.to_string().contains(&base.file_name()), "{error}");
     }
@@ -102,7 +101,7 @@ fn a_replica_that_lacks_committed_records_is_incomplete() {
     let incomplete = |change: &dyn Fn(&mut PartitionState)| {
         let mut checkpoint = checkpoint(3);
         change(checkpoint.partitions.get_mut(&tp(0)).unwrap());
-        let read = Checkpoint::decode(&checkpoint.encode(FEATURE_LEVEL), &mut |_| None).unwrap();
+        let read = Checkpoint::decode(&checkpoint.encode(), &mut |_| None).unwrap();
         Replay::new(read, 10).finish().0[&tp(0)].is_incomplete
     };
     assert!(!incomplete(&|p| p.high_watermark = Some(3)));
@@ -131,7 +130,7 @@ fn aborted(
 #[test]
 fn a_checkpoint_without_times_of_verification_is_read() {
     let mut c = checkpoint(3);
-    let text = String::from_utf8(c.encode(FEATURE_LEVEL)).unwrap();
+    let text = String::from_utf8(c.encode()).unwrap();
     let json = text.split_once('\n').unwrap().1.replace("\"verified_ms\":5,", "");
     assert!(!json.contains("verified_ms"));
     let old = format!("crc32c={:08x}\n{json}", crc32c::crc32c(json.as_bytes()));
@@ -139,15 +138,15 @@ fn a_checkpoint_without_times_of_verification_is_read() {
         state.verified_ms = -1;
     }
     assert_eq!(Checkpoint::decode(old.as_bytes(), &mut |_| None).unwrap(), c);
-    assert_eq!(c.encode(FEATURE_LEVEL), old.as_bytes(), "what is unknown takes no room");
+    assert_eq!(c.encode(), old.as_bytes(), "what is unknown takes no room");
 }
 
 /// Written by a version without transactions.
 #[test]
 fn a_checkpoint_of_the_version_before_is_read() {
     let c = checkpoint(3);
-    let text = String::from_utf8(c.encode(FEATURE_LEVEL)).unwrap();
-    let json = text.split_once('\n').unwrap().1.replace("\"version\":3", "\"version\":2");
+    let text = String::from_utf8(c.encode()).unwrap();
+    let json = text.split_once('\n').unwrap().1.replace("\"version\":4", "\"version\":2");
     assert!(json.contains("\"version\":2") && !json.contains("aborted"));
     let old = format!("crc32c={:08x}\n{json}", crc32c::crc32c(json.as_bytes()));
     assert_eq!(Checkpoint::decode(old.as_bytes(), &mut |_| None).unwrap(), c);

@@ -30,16 +30,11 @@ pub const ITEM_LEN: usize = 56;
 const FILE_MAGIC: u64 = u64::from_le_bytes(*b"CHRNKWAL");
 const HEAD_MAGIC: u32 = u32::from_le_bytes(*b"CKGH");
 const TAIL_MAGIC: u32 = u32::from_le_bytes(*b"CKGT");
-/// The version of groups, and of files without [`EntryKind::SegmentAppend`].
+/// The version of groups, and of files without [`EntryKind::SegmentAppend`]: those of the metadata log, and old ones.
 pub const VERSION: u16 = 1;
-/// The version of files that may have such items. Older programs would take them for damage, and refuse the file instead.
+/// The version of the data log's files, which may have such items.
 pub const VERSION_WITH_BYPASS: u16 = 2;
 const FILE_HEADER_USED: usize = 76;
-
-/// The version of the files of a data log in a cluster with this feature level.
-pub fn file_version_at(feature_level: u16) -> u16 {
-    if feature_level >= crate::feature_level::BYPASS_LEVEL { VERSION_WITH_BYPASS } else { VERSION }
-}
 
 /// Rounds up to whole blocks.
 pub const fn round_up(n: usize) -> usize {

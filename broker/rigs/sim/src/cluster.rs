@@ -101,6 +101,8 @@ pub struct Broker {
     pub may_fail: Cell<bool>,
     /// It is started without the settings for the tier.
     pub lacks_store: Cell<bool>,
+    /// It is started with the feature level of the previous release as its newest one.
+    pub is_previous_release: Cell<bool>,
     stop: Cell<Option<oneshot::Sender<()>>>,
 }
 
@@ -207,6 +209,7 @@ impl Cluster {
             had_disaster: Cell::new(false),
         };
         cluster.brokers().for_each(replace_disks);
+        cluster.brokers.iter().for_each(|broker| broker.is_previous_release.set(mix.has(Feature::Upgrade)));
         for id in cluster.brokers().filter(|_| mix.has(Feature::LimitedDisks)) {
             let limits = pick([1e6, 2e6, 8e6]).map(|bytes_per_second| Limits {
                 bytes_per_second,
@@ -274,6 +277,7 @@ impl Cluster {
         let settings: Vec<(&str, &str)> =
             settings.iter().map(|(name, value)| (*name, value.as_str())).collect();
         let mut config = Config::of(&settings).expect("valid settings");
+        config.acts_as_previous_release = self.broker(id).is_previous_release.get();
         if self.has_usual_sizes {
             return config;
         }

@@ -72,6 +72,8 @@ listed! {
         LimitedDisks,
         /// Batches from a size that the seed draws bypass the write-ahead log, so that both ways mix within a partition.
         Bypass,
+        /// The cluster is founded by the previous release. It is upgraded before anything else, and its feature level rises by itself.
+        Upgrade,
     }
 }
 
@@ -170,6 +172,7 @@ impl Mix {
             Feature::Balancing => !is_single && one_in_aside(4),
             Feature::LimitedDisks => one_in_aside(3),
             Feature::StreamsGroup => one_in_aside(2),
+            Feature::Upgrade => one_in_aside(6),
             feature => one_in(2) && !(is_single && feature.needs_replicas()),
         };
         let mut mix = Mix {

@@ -136,6 +136,7 @@ pub fn mix_for(bug: Bug) -> Mix {
         Bug::StartStateDropped => (&[DeleteRecords, Moves], &[Kill]),
         Bug::CutAtDamage => (&[TinyLogs], &[FlippedBit, CutLinks]),
         Bug::LostWalFileUnnoticed => (&[], &[LostWalFile]),
+        Bug::LevelRaisedForOlderBroker => (&[Upgrade], &[Restart]),
         Bug::RestoredDiskLeads => (&[], &[OldDisk]),
         Bug::OffsetsOutliveTopic => (&[RecreatedTopics], &[PowerLoss, Pause]),
         Bug::FullDiskIgnored => (&[], &[FullDisk]),

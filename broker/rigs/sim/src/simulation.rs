@@ -107,6 +107,10 @@ async fn inject_faults(run: &Run) {
 }
 
 async fn suffer_faults(run: Rc<Run>) {
+    if run.mix.has(Feature::Upgrade) {
+        let upgraded = timeout(10 * PATIENCE, clients::upgrade::upgrade_brokers(&run)).await;
+        ensure!(upgraded.is_ok(), "progress", "the feature level does not rise");
+    }
     if run.mix.has(Feature::Decommissions) {
         let changed = timeout(10 * PATIENCE, clients::voters::interrupt_changes(&run)).await;
         ensure!(changed.is_ok(), "progress", "the changes of the voters do not finish");

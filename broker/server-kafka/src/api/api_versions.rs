@@ -2,15 +2,12 @@
 //! receives the client's name and version (KIP-511).
 
 use chronik_logic_controller::FEATURE_NAME;
-use chronik_logic_data::feature_level::{
-    CLIENT_METRICS_LEVEL, FEATURE_LEVEL, SHARE_GROUPS_LEVEL, STREAMS_GROUPS_LEVEL,
-};
+use chronik_logic_data::feature_level::{FEATURE_LEVEL, FLOOR_LEVEL};
 use kafka_protocol::error::ResponseError;
-use kafka_protocol::messages::ApiVersionsResponse;
 use kafka_protocol::messages::api_versions_response::{ApiVersion, FinalizedFeatureKey, SupportedFeatureKey};
+use kafka_protocol::messages::{ApiVersionsRequest, ApiVersionsResponse};
 use kafka_protocol::protocol::StrBytes;
 
-use super::newer_versions::{Unchanged, VersionsQuery};
 use super::{Api, ApiKey, Close, Reply, Request, TABLE, text};
 
 pub const API: Api = Api { key: ApiKey::ApiVersions, min: 0, max: 5, serve: super::Serve::Call(serve) };
@@ -43,11 +40,11 @@ const STREAMS_VERSION: Feature = Feature { name: "streams.version", min_level: 0
 pub(super) const LEVEL_0_FROM: i16 = 4;
 
 fn serve(mut request: Request) -> Result<Reply, Close> {
-    let query: VersionsQuery = request.decode()?;
+    let query: ApiVersionsRequest = request.decode()?;
     let response = match check(&request, query) {
         Ok(()) => {
             let level = request.broker.metadata.image().feature_level();
-            let response = ApiVersionsResponse::default().with_api_keys(advertised(level).map(row).collect());
+            let response = ApiVersionsResponse::default().with_api_keys(TABLE.iter().map(row).collect());
             with_features(response, request.head.version, level)
         }
         Err(e) => {
@@ -55,19 +52,20 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
             ApiVersionsResponse::default().with_error_code(e.code())
         }
     };
-    request.reply(&Unchanged(response))
+    request.reply(&response)
 }
 
 /// Checks that the client has reached the broker that it expects, and stores the client's name and version.
-fn check(request: &Request, query: VersionsQuery) -> Result<(), ResponseError> {
+fn check(request: &Request, query: ApiVersionsRequest) -> Result<(), ResponseError> {
     if request.head.version < 3 {
         return Ok(());
     }
 
-    let name = query.request.client_software_name;
-    let version = query.request.client_software_version;
-    if !is_software(&name) || !is_software(&version) || query.cluster_id.is_some() != query.node_id.is_some()
-    {
+    let name = query.client_software_name;
+    let version = query.client_software_version;
+    // From version 5 on, the request may name the broker that the client means to reach (KIP-1242).
+    let node_id = Some(query.node_id).filter(|id| *id != -1);
+    if !is_software(&name) || !is_software(&version) || query.cluster_id.is_some() != node_id.is_some() {
         return Err(ResponseError::InvalidRequest);
     }
 
@@ -76,7 +74,7 @@ fn check(request: &Request, query: VersionsQuery) -> Result<(), ResponseError> {
     let is_another = |(cluster, node): (StrBytes, i32)| {
         *cluster != *broker.metadata.image().cluster_id() || node != broker.config.broker_id.0
     };
-    if query.cluster_id.zip(query.node_id).is_some_and(is_another) {
+    if query.cluster_id.zip(node_id).is_some_and(is_another) {
         return Err(ResponseError::RebootstrapRequired);
     }
 
@@ -92,14 +90,6 @@ pub(super) fn unsupported(request: &Request) -> Result<Reply, Close> {
         .with_error_code(ResponseError::UnsupportedVersion.code())
         .with_api_keys(vec![row(&API)]);
     request.head.frame_of_version(&response, 0).map(Reply::Now).map_err(|e| Close(e.to_string()))
-}
-
-/// The APIs to advertise. Clients remember them for as long as they are connected. The telemetry APIs (KIP-714) are
-/// therefore advertised even without a subscription, which costs a client one small request every five minutes. They
-/// are left out only if the feature level allows no subscriptions.
-fn advertised(feature_level: u16) -> impl Iterator<Item = &'static Api> {
-    const TELEMETRY: [ApiKey; 2] = [ApiKey::GetTelemetrySubscriptions, ApiKey::PushTelemetry];
-    TABLE.iter().filter(move |api| feature_level >= CLIENT_METRICS_LEVEL || !TELEMETRY.contains(&api.key))
 }
 
 /// Adds the features. Older versions of the response omit them.
@@ -131,11 +121,13 @@ pub(super) fn with_features(
 
 /// The features of a cluster at this feature level of Chronik.
 fn features(feature_level: u16) -> impl Iterator<Item = Feature> {
-    let own = Feature { name: FEATURE_NAME, min_level: 1, level: feature_level.cast_signed() };
-    let always = [METADATA_VERSION, GROUP_VERSION, TRANSACTION_VERSION, ELR_VERSION, own];
-    let by_level = [(SHARE_GROUPS_LEVEL, SHARE_VERSION), (STREAMS_GROUPS_LEVEL, STREAMS_VERSION)];
-    let reached = by_level.into_iter().filter(move |(level, _)| feature_level >= *level);
-    always.into_iter().chain(reached.map(|(_, feature)| feature))
+    let own = Feature {
+        name: FEATURE_NAME,
+        min_level: FLOOR_LEVEL.cast_signed(),
+        level: feature_level.cast_signed(),
+    };
+    [METADATA_VERSION, GROUP_VERSION, TRANSACTION_VERSION, ELR_VERSION, own, SHARE_VERSION, STREAMS_VERSION]
+        .into_iter()
 }
 
 fn row(api: &Api) -> ApiVersion {
@@ -177,7 +169,6 @@ mod tests {
             }
         }
         assert_eq!(&*fixture.conn.software.get().unwrap().0, "apache-kafka-java");
-        assert_eq!(advertised(1).count(), TABLE.len() - 2, "no metrics where nobody can subscribe to them");
     }
 
     #[tokio::test]
@@ -193,7 +184,7 @@ mod tests {
                 ("group.version", 0, 1),
                 ("transaction.version", 0, 2),
                 ("eligible.leader.replicas.version", 0, 1),
-                ("chronik.version", 1, 15),
+                ("chronik.version", 14, 15),
                 ("share.version", 0, 2),
                 ("streams.version", 0, 1),
             ];

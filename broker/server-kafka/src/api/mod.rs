@@ -11,7 +11,6 @@ mod by_topic;
 mod data;
 mod groups;
 mod leader_hint;
-mod newer_versions;
 pub(crate) mod quota;
 pub(crate) mod relay;
 mod repeats;
@@ -25,16 +24,15 @@ pub mod testing;
 mod tests;
 mod transactions;
 
-pub use crate::api_key::ApiKey;
 pub use access::Access;
 use chronik_base_protocol::ids::{TopicId, Uuid};
 use chronik_base_protocol::wire::guard::{self, GuardError};
 use chronik_logic_data::metadata::MetadataImage;
 pub use data::fetch;
 use kafka_protocol::error::ResponseError;
+pub use kafka_protocol::messages::ApiKey;
 use kafka_protocol::messages::TopicName;
 use kafka_protocol::protocol::StrBytes;
-pub use newer_versions::Unchanged;
 pub use request::{Close, Frame, FrameError, Reply, Request, RequestHead, RequestPermit, Responder};
 
 /// One API: the supported versions, and the handler.
@@ -132,17 +130,14 @@ pub fn find(api_key: i16) -> Option<&'static Api> {
     TABLE.iter().find(|api| api.key as i16 == api_key)
 }
 
-impl TryFrom<i16> for ApiKey {
-    type Error = ();
-
-    fn try_from(key: i16) -> Result<ApiKey, ()> {
-        find(key).map(|api| api.key).ok_or(())
-    }
+/// An API's name in Kafka's documentation; empty for an unknown key.
+pub fn name(api_key: i16) -> &'static str {
+    guard::request(api_key).map_or("", |message| message.name)
 }
 
 /// The served APIs with their names, for the metrics.
 pub fn names() -> impl Iterator<Item = (i16, &'static str)> {
-    TABLE.iter().map(|api| (api.key as i16, api.key.name()))
+    TABLE.iter().map(|api| (api.key as i16, name(api.key as i16)))
 }
 
 /// Whether this version of the API is served. To be checked before the body is validated and decoded.

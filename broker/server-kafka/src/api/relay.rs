@@ -11,8 +11,6 @@ use chronik_cluster_peer::message::Relayed;
 use chronik_cluster_peer::{PeerError, PeerRequest, PeerResponse};
 use chronik_cluster_quorum::MetadataStore;
 use chronik_logic_data::blob::Blob;
-use chronik_logic_data::feature_level::SECURITY_LEVEL;
-use chronik_logic_data::security::acl::Standing;
 use kafka_protocol::messages::{
     CreatePartitionsRequest, CreateTopicsRequest, DeleteTopicsRequest, ElectLeadersRequest,
 };
@@ -20,7 +18,6 @@ use kafka_protocol::protocol::{Decodable, StrBytes};
 
 use super::access::standing;
 use super::admin::{incremental_alter_configs, listener_tls};
-use super::security::acls;
 use super::{ApiKey, Close, Frame, Reply, Request, RequestHead, RequestPermit, Serve, find, is_served};
 use crate::broker::{Broker, ConnectionInfo};
 
@@ -49,18 +46,10 @@ fn time_limit(request: &Relayed) -> Option<Duration> {
 
 /// Whether the broker that receives a request must serve it itself, although its API is normally relayed.
 pub fn is_local(request: &Request) -> bool {
-    match (ApiKey::try_from(request.head.api_key), standing(request)) {
-        // The controller may run a version without an authorizer. There are no ACLs yet, so this broker denies everything.
-        (_, Some(Standing::OnlyByRules))
-            if request.broker.metadata.image().feature_level() < SECURITY_LEVEL =>
-        {
-            true
-        }
-        (Ok(ApiKey::CreateAcls | ApiKey::DeleteAcls), _) => acls::is_refused(request),
-        (Ok(ApiKey::AlterClientQuotas), _) => {
-            request.broker.metadata.image().feature_level() < SECURITY_LEVEL
-        }
-        (Ok(ApiKey::IncrementalAlterConfigs), _) => incremental_alter_configs::has_loggers(request),
+    match ApiKey::try_from(request.head.api_key) {
+        // Without an authorizer, this broker refuses every change of ACLs.
+        Ok(ApiKey::CreateAcls | ApiKey::DeleteAcls) => standing(request).is_none(),
+        Ok(ApiKey::IncrementalAlterConfigs) => incremental_alter_configs::has_loggers(request),
         _ => false,
     }
 }

@@ -39,10 +39,10 @@ async fn answer(
             PeerResponse::Report(Box::new(report::own(&broker, &filter).await))
         }
         PeerRequest::Group { id, page } => PeerResponse::Group(group_details::own(&broker, id, page).await),
-        PeerRequest::UploadLag { offset, by_topic, flush } => match &broker.tier {
+        PeerRequest::UploadLag { offset, flush, .. } => match &broker.tier {
             Some(tier) => {
                 let flush = if flush { Flush::Now } else { Flush::WhenDue };
-                PeerResponse::UploadLag(tier.upload_lag(offset, by_topic, flush).await)
+                PeerResponse::UploadLag(tier.upload_lag(offset, flush).await)
             }
             None => PeerResponse::UploadLag(None),
         },

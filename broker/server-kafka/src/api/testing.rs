@@ -34,7 +34,7 @@ use chronik_node_config::Config;
 use chronik_store_disk::clock::SystemClock;
 use chronik_store_disk::handle::{Acks, Logs, Offsets, PartitionHandle, Produced, Producing};
 use chronik_store_disk::metrics::StorageMetrics;
-use chronik_store_disk::partition::replica::ResyncRefused;
+use chronik_store_disk::partition::replica::NoOtherInSync;
 use chronik_store_disk::partition::waiting::{Confirmation, Unconfirmed, Waiter};
 use chronik_store_disk::partition::{
     DeleteRefused, FoundOffset, Listeners, Partition, ReadBytes, ReadError, Refused, Rest,
@@ -42,7 +42,7 @@ use chronik_store_disk::partition::{
 use chronik_store_disk::wal::{ChosenMode, FlushMode};
 use kafka_protocol::messages::IncrementalAlterConfigsRequest;
 use kafka_protocol::messages::incremental_alter_configs_request::{AlterConfigsResource, AlterableConfig};
-use kafka_protocol::protocol::{Decodable, HeaderVersion, Message};
+use kafka_protocol::protocol::{Decodable, HeaderVersion};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -319,8 +319,7 @@ impl Fixture {
         settle(dispatch(self.request(api_key, version, body)).await).await.map(|frame| frame.pieces.concat())
     }
 
-    /// Passes a request to its handler. A version that the codec crate lacks must be encoded like its newest
-    /// one.
+    /// Passes a request to its handler.
     pub async fn start<Q: kafka_protocol::protocol::Request>(
         &self,
         version: i16,
@@ -336,7 +335,7 @@ impl Fixture {
         permit: RequestPermit,
     ) -> Result<Reply, Close> {
         let mut bytes = BytesMut::new();
-        body.encode(&mut bytes, version.min(Q::VERSIONS.max)).unwrap();
+        body.encode(&mut bytes, version).unwrap();
         dispatch(Request { permit, ..self.request(Q::KEY, version, bytes.freeze()) }).await
     }
 
@@ -364,8 +363,7 @@ pub async fn settle(reply: Result<Reply, Close>) -> Option<Frame> {
 }
 
 /// Decodes a response frame, and checks that no bytes are left.
-pub fn decode<R: Decodable + HeaderVersion + Message>(frame: &Frame, version: i16) -> R {
-    let version = version.min(R::VERSIONS.max);
+pub fn decode<R: Decodable + HeaderVersion>(frame: &Frame, version: i16) -> R {
     let mut bytes: Bytes = frame.pieces.concat().into();
     let size = i32::from_be_bytes(*bytes.split_to(4).first_chunk().unwrap());
     assert_eq!(size as usize, bytes.len());
@@ -668,8 +666,8 @@ impl PartitionHandle for FakePartition {
         None
     }
 
-    fn resynchronize(&self) -> Result<(), ResyncRefused> {
-        Err(ResyncRefused::NoOtherInSync)
+    fn resynchronize(&self) -> Result<(), NoOtherInSync> {
+        Err(NoOtherInSync)
     }
 
     fn config(&self) -> Arc<TopicConfig> {

@@ -389,28 +389,9 @@ async fn replicas_are_spread_over_all_brokers() {
 /// The generated messages must be able to decode the versions in the table.
 #[test]
 fn the_table_is_what_can_be_decoded() {
-    /// Versions that the codec crate lacks, added by [`super::newer_versions`]. Of OffsetCommit and OffsetFetch it
-    /// has the responses.
-    const ADDED: [(ApiKey, i16); 9] = [
-        (ApiKey::ListOffsets, 11),
-        (ApiKey::WriteTxnMarkers, 2),
-        (ApiKey::DescribeLogDirs, 5),
-        (ApiKey::ApiVersions, 5),
-        (ApiKey::TxnOffsetCommit, 6),
-        (ApiKey::DeleteGroups, 3),
-        (ApiKey::ShareFetch, 2),
-        (ApiKey::ShareAcknowledge, 2),
-        (ApiKey::DescribeShareGroupOffsets, 1),
-    ];
     for api in super::TABLE {
-        let Ok(key) = ApiKey::try_from(api.key as i16) else {
-            assert!(api.key.name().starts_with("StreamsGroup") && (api.min, api.max) == (0, 1));
-            continue;
-        };
-        let decodable = key.valid_versions();
-        let added = ADDED.into_iter().find_map(|(added, max)| (added == key).then_some(max));
-        assert!(added.is_none_or(|max| max > decodable.max), "the crate has this version of {:?}", api.key);
-        assert!(api.min <= api.max && api.max <= added.unwrap_or(decodable.max), "{:?}", api.key);
+        let (key, decodable) = (api.key, api.key.valid_versions());
+        assert!(api.min <= api.max && api.max <= decodable.max, "{key:?}");
         // Produce advertises versions that it rejects, because librdkafka expects them.
         assert!(api.min >= decodable.min || key == ApiKey::Produce, "{:?}", api.key);
     }

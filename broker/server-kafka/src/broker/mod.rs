@@ -35,6 +35,7 @@ use chronik_task_balance::Balance;
 use chronik_task_link::LinkService;
 use chronik_task_tier::Tier;
 use kafka_protocol::error::ResponseError;
+use kafka_protocol::messages::ApiKey;
 use kafka_protocol::protocol::StrBytes;
 use tokio::sync::{Mutex, Semaphore};
 use tokio::time::{Instant, timeout_at};
@@ -45,7 +46,6 @@ use self::fetch_sessions::FetchSessions;
 use self::recent::Recent;
 use self::refused_batches::RefusedBatches;
 use self::throttler::Throttler;
-use crate::api_key::ApiKey;
 
 /// How many metadata changes of clients may wait for the controller. They outlive their requests, so the request budget
 /// does not limit them.

@@ -227,7 +227,7 @@ pub async fn answer(broker: &Broker, requests: &[UnreadRequest]) -> Vec<Option<U
             _ if Instant::now() >= deadline => Oldest::Unknown,
             _ => timeout_at(deadline, read_oldest(&*log, from, offsets)).await.unwrap_or(Oldest::Unknown),
         };
-        let bounds = Some((offsets.log_start, offsets.log_end));
+        let bounds = (offsets.log_start, offsets.log_end);
         answers.push(Some(Unread { high_watermark: offsets.high_watermark, oldest, bounds }));
         // Reads from memory never wait, and this worker also serves clients.
         tokio::task::consume_budget().await;

@@ -13,7 +13,6 @@ use std::time::Duration;
 use chronik_base_protocol::ids::BrokerId;
 use chronik_cluster_monitoring::metrics::{Lags, Space};
 use chronik_cluster_peer::{PeerRequest, PeerResponse};
-use chronik_logic_data::feature_level::SAFE_DEFAULTS_LEVEL;
 
 use crate::broker::Broker;
 
@@ -33,9 +32,9 @@ pub async fn measure(broker: &Arc<Broker>) -> (Option<Arc<Lags>>, Option<Arc<Spa
     )
 }
 
-/// Asks another broker, if it is running and knows these requests.
+/// Asks another broker, if it is running.
 async fn ask(broker: &Broker, id: BrokerId, request: PeerRequest, limit: Duration) -> Option<PeerResponse> {
     let image = broker.metadata.image();
-    image.broker(id).filter(|other| !other.fenced && image.feature_level() >= SAFE_DEFAULTS_LEVEL)?;
+    image.broker(id).filter(|other| !other.fenced)?;
     broker.metadata.peers()?.call_within(limit, id, request).await.ok()
 }

@@ -14,7 +14,6 @@ use chronik_cluster_peer::message::monitoring::{
 use chronik_cluster_peer::{PeerRequest, PeerResponse};
 use chronik_logic_coordinators::group::Shard;
 use chronik_logic_coordinators::group::lag::{GroupLag, TopicLag, age_ms, records, uncommitted_records};
-use chronik_logic_data::feature_level::DETAILS_LEVEL;
 use chronik_logic_data::metadata::MetadataImage;
 
 use crate::broker::Broker;
@@ -32,18 +31,15 @@ pub async fn of(broker: &Arc<Broker>, id: BrokerId, filter: &Filter) -> Option<B
         return Some(own(broker, filter).await);
     }
 
-    let is_filtered_there =
-        *filter != Filter::All && broker.metadata.image().feature_level() >= DETAILS_LEVEL;
-    let request =
-        if is_filtered_there { PeerRequest::FilteredReport(filter.clone()) } else { PeerRequest::Report };
-    let PeerResponse::Report(mut report) = super::ask(broker, id, request, ANSWER_LIMIT).await? else {
-        return None;
+    let request = if *filter == Filter::All {
+        PeerRequest::Report
+    } else {
+        PeerRequest::FilteredReport(filter.clone())
     };
-    if !is_filtered_there {
-        report.traffic.take_if(|_| *filter != Filter::All);
-        report.groups.retain(|group| filter.has_group(&group.id, group.topics.iter().map(String::as_str)));
+    match super::ask(broker, id, request, ANSWER_LIMIT).await? {
+        PeerResponse::Report(report) => Some(*report),
+        _ => None,
     }
-    Some(*report)
 }
 
 /// The report of this broker.
@@ -61,15 +57,15 @@ pub async fn own(broker: &Arc<Broker>, filter: &Filter) -> BrokerReport {
         commit: version::commit().to_string(),
         is_unoptimised: build_info::IS_UNOPTIMISED,
         is_disk_saturated: broker.logs.is_disk_saturated(),
-        condition: Some(broker.condition()),
+        condition: broker.condition(),
         topics: topics(broker, &image, space.as_deref(), filter),
-        traffic: Some(traffic(broker, &image, filter)),
+        traffic: traffic(broker, &image, filter),
         disks: space.as_ref().map(|space| space.disks.clone()).unwrap_or_default(),
         groups,
         more_groups,
         profiles: profiles(broker, &image),
         tier: broker.tier_report(),
-        wal: Some(wal(broker)),
+        wal: wal(broker),
     }
 }
 
@@ -181,7 +177,7 @@ fn wal(broker: &Broker) -> WalReport {
         in_flight: chosen.mode.in_flight,
         mode_reason: chosen.reason.clone(),
         groups: metrics.groups.get(),
-        io_uring_groups: Some(metrics.io_uring_groups.get()),
+        io_uring_groups: metrics.io_uring_groups.get(),
         delayed_for_workers: metrics.delayed_for_workers.get(),
         delayed_for_producers: metrics.delayed_for_producers.get(),
         delayed_for_operations: metrics.delayed_for_operations.get(),

@@ -180,7 +180,7 @@ impl<'a> Session<'a> {
             }
             (Ok(ApiKey::ApiVersions), State::Exchanging { .. }) if is_served => {
                 let why = "unexpected ApiVersions request after SaslHandshake".to_owned();
-                let response = |code| api::Unchanged(ApiVersionsResponse::default().with_error_code(code));
+                let response = |code| ApiVersionsResponse::default().with_error_code(code);
                 respond(request, Some((ResponseError::IllegalSaslState, why)), response)
             }
             (Ok(ApiKey::SaslHandshake), _) if is_served => self.handshake(request),
@@ -194,7 +194,7 @@ impl<'a> Session<'a> {
                 Err(why.into())
             }
             (key, _) => {
-                let name = key.map_or("Other", ApiKey::name);
+                let name = key.map_or("Other", |key| crate::api::name(key as i16));
                 let why = format!(
                     "unexpected {name} request before authentication; check the client's security.protocol"
                 );

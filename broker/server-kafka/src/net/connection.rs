@@ -477,7 +477,7 @@ fn log_closed(broker: &Broker, conn: &ConnectionInfo, reason: &str) {
 }
 
 fn name_of(head: &RequestHead) -> String {
-    let name = ApiKey::try_from(head.api_key).map(ApiKey::name).unwrap_or("Other");
+    let name = ApiKey::try_from(head.api_key).map_or("Other", |_| crate::api::name(head.api_key));
     format!("{name} v{}", head.version)
 }
 

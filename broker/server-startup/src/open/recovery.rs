@@ -9,7 +9,7 @@ use chronik_cluster_quorum::{DiskWal, MetadataStore, QuorumError, QuorumOptions,
 use chronik_logic_data::log::ProducerBudget;
 use chronik_logic_data::metadata::tier::Restore;
 use chronik_logic_data::metadata::{Changes, MetadataImage};
-use chronik_logic_data::wal::format::file_version_at;
+use chronik_logic_data::wal::format::VERSION_WITH_BYPASS;
 use chronik_node_config::Config;
 use chronik_store_disk::clock::SystemClock;
 use chronik_store_disk::directory::identity::DirIdentity;
@@ -118,7 +118,7 @@ impl Startup<'_> {
             id: wal_id.disk_uuid,
             file_bytes: config.wal_file_bytes,
             max_files: files.max(WAL_FILES_MIN),
-            file_version: file_version_at(metadata.image().feature_level()),
+            file_version: VERSION_WITH_BYPASS,
             engine: wal_setup.engine,
             mode: wal_setup.mode.clone(),
             other_modes: wal_setup.other_modes.clone(),

@@ -11,10 +11,8 @@ use chronik_cluster_monitoring::health::Health;
 use chronik_cluster_quorum::MetadataStore;
 use chronik_cluster_quorum::controller::Controller;
 use chronik_logic_controller::{BrokerAnswer, BrokerRequest, Registration};
-use chronik_logic_data::feature_level::{BALANCE_LEVEL, LOSSES_LEVEL};
 use chronik_logic_data::metadata::config::CORDONED;
 use chronik_logic_data::metadata::{Listener as AdvertisedListener, LogDir};
-use chronik_logic_data::reports::Losses;
 use chronik_node_config::Config;
 use chronik_store_disk::handle::Logs;
 use chronik_store_disk::logs::LogManager;
@@ -54,7 +52,7 @@ impl Addresses {
     }
 
     /// The listeners and the rack to register.
-    fn advertised(&self, config: &Config, feature_level: u16) -> (Vec<AdvertisedListener>, Option<String>) {
+    fn advertised(&self, config: &Config) -> (Vec<AdvertisedListener>, Option<String>) {
         let (configured, rack) = match &self.placed {
             Some((Placement { listeners, rack }, _)) => (listeners, rack),
             None => (&config.listeners, &config.rack),
@@ -62,7 +60,7 @@ impl Addresses {
 
         let mut advertised = placement::advertised(configured, &self.bound);
         advertised.extend(self.peer_listener.clone());
-        config.set_protocols(&mut advertised, feature_level);
+        config.set_protocols(&mut advertised);
         (advertised, rack.clone())
     }
 
@@ -97,7 +95,7 @@ impl Startup<'_> {
         addresses: &Addresses,
     ) -> Result<(BrokerEpoch, Uuid)> {
         let &Startup { config, peers, seeds, .. } = self;
-        let (listeners, rack) = addresses.advertised(config, metadata.image().feature_level());
+        let (listeners, rack) = addresses.advertised(config);
 
         // The start is counted on the disk before the metadata records it, so that a current disk never looks old.
         // Counting removes the mark of a clean stop, which is therefore read first.
@@ -120,12 +118,8 @@ impl Startup<'_> {
             listeners,
             rack,
             damaged: logs.damaged(),
-            losses: if metadata.image().feature_level() >= LOSSES_LEVEL {
-                logs.losses()
-            } else {
-                Losses::default()
-            },
-            log_dir: Some(log_dir(config, metadata.image().feature_level())),
+            losses: logs.losses(),
+            log_dir: Some(log_dir(config)),
         };
         // Everything is recovered and may be served, as soon as the active controller knows that.
         let broker_epoch = request_registration(metadata, seeds, registration).await?;
@@ -146,11 +140,11 @@ impl Startup<'_> {
     }
 }
 
-fn log_dir(config: &Config, feature_level: u16) -> LogDir {
+fn log_dir(config: &Config) -> LogDir {
     LogDir {
         path: config.data_dir.display().to_string(),
         cordoned: config.value_of(CORDONED).is_some_and(|dirs| !dirs.trim().is_empty()),
-        node: config.placement_node.clone().filter(|_| feature_level >= BALANCE_LEVEL),
+        node: config.placement_node.clone(),
     }
 }
 

@@ -218,7 +218,7 @@ impl PlacementWatcher {
         let placement = Placement::of(&self.dir, &files, &self.config, true)?;
         let mut listeners = advertised(&placement.listeners, &self.bound);
         listeners.extend(self.peer_listener.clone());
-        self.config.set_protocols(&mut listeners, self.metadata.image().feature_level());
+        self.config.set_protocols(&mut listeners);
 
         let rack = placement.rack.as_deref();
         let change = BrokerRequest::ChangeRegistration {

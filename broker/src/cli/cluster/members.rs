@@ -3,10 +3,9 @@
 use std::io::Write;
 
 use anyhow::{Context, Result, ensure};
-use chronik_client::{Client, Resource};
+use chronik_client::Client;
 use chronik_logic_controller::FEATURE_NAME;
 use chronik_logic_data::feature_level::FEATURE_LEVEL;
-use chronik_logic_data::metadata::config::UNCLEAN_ELECTION;
 use clap::Args;
 
 use crate::cli::count;
@@ -88,7 +87,6 @@ pub async fn set_voter(
 }
 
 pub async fn upgrade(client: &mut Client, dry_run: bool, out: &mut impl Write) -> Result<()> {
-    let unclean = with_unclean_elections(client).await?;
     let raised = client.upgrade_feature(FEATURE_NAME, FEATURE_LEVEL.cast_signed(), dry_run).await;
     raised.with_context(|| {
         format!("all brokers must be running a version with feature level {FEATURE_LEVEL}")
@@ -102,27 +100,5 @@ pub async fn upgrade(client: &mut Client, dry_run: bool, out: &mut impl Write) -
             "The cluster has feature level {FEATURE_LEVEL}. Older versions cannot run it any more."
         )?
     }
-    if !unclean.is_empty() {
-        writeln!(
-            out,
-            "At this level, {UNCLEAN_ELECTION}=true has an effect. These topics may lose acknowledged \
-             records to stay available: {}",
-            unclean.join(", ")
-        )?;
-    }
     Ok(())
-}
-
-/// The topics that allow unclean elections, by a topic setting or a broker setting.
-async fn with_unclean_elections(client: &mut Client) -> Result<Vec<String>> {
-    let mut found = Vec::new();
-    for topic in client.cluster(None).await?.topics {
-        let resource = Resource::Topic(topic.name.clone());
-        let settings = client.config_details(&resource, &[UNCLEAN_ELECTION.to_owned()]).await?;
-        let mut values = settings.iter().filter_map(|setting| setting.entry.value.as_deref());
-        if values.any(|value| value.eq_ignore_ascii_case("true")) {
-            found.push(topic.name);
-        }
-    }
-    Ok(found)
 }

@@ -5,9 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use chronik_client::{Client, Move, Resource, readable};
-use chronik_logic_controller::FEATURE_NAME;
 use chronik_logic_data::balance::{BalancePlan, BrokerBalance, BrokerLoad, MODE, PlannedMove};
-use chronik_logic_data::feature_level::BALANCE_LEVEL;
 use clap::Args;
 use serde_json::Value;
 use tokio::time::{Instant, sleep, timeout};
@@ -19,7 +17,7 @@ use super::plan::{
 };
 use super::progress::duration;
 use super::reassignments::cancel;
-use crate::cli::{Server, Table, count, note};
+use crate::cli::{Server, Table, count};
 
 /// The command does not wait long for admin servers behind a firewall.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(10);
@@ -77,13 +75,6 @@ pub async fn run(
         return stop(client, args.options.dry_run, out).await;
     }
     if args.by_counts {
-        return spread_by_counts(client, args.execute, &args.options, out).await;
-    }
-    if client.feature_level(FEATURE_NAME).await? < BALANCE_LEVEL.cast_signed() {
-        ensure!(!args.json, "--json needs the controller's plan, and so feature level {BALANCE_LEVEL}");
-        note(format_args!(
-            "Planning by counts alone, since the cluster is below feature level {BALANCE_LEVEL}."
-        ));
         return spread_by_counts(client, args.execute, &args.options, out).await;
     }
 

@@ -10,7 +10,8 @@ use chronik_client::{
     Topic, Voters, error_name,
 };
 use chronik_cluster_peer::message::monitoring::TierReport;
-use chronik_logic_data::health::{ClusterFacts, Condition, Fault};
+use chronik_logic_controller::FEATURE_NAME;
+use chronik_logic_data::health::{ClusterFacts, Condition, Fault, FeatureLevels};
 use chronik_logic_data::internal_topics::INTERNAL_TOPICS;
 use chronik_logic_data::metadata::Impairment;
 use chronik_server_admin::{Cluster, ClusterBroker, TierStatus};
@@ -57,6 +58,7 @@ pub(super) struct Status {
     /// An error if there is no active controller, or it cannot be reached. The rest of the status is still shown then.
     pub quorum: Result<Quorum, ClientError>,
     voters: Option<Voters>,
+    feature_levels: FeatureLevels,
     /// Details that Kafka's protocol does not provide; `None` if no admin server can be reached.
     details: Option<Cluster>,
     /// Each broker's report on the tier.
@@ -85,6 +87,7 @@ impl Status {
         };
         client.set_retry_limit(usual);
         let voters = if quorum.is_ok() { client.voters().await? } else { None };
+        let feature_levels = client.feature_levels(FEATURE_NAME).await?;
 
         // A broker answers only once it has caught up, so the partitions are read last. Only a controller knows which replicas are
         // being added.
@@ -100,6 +103,7 @@ impl Status {
             fences: Vec::new(),
             quorum,
             voters,
+            feature_levels,
             details: None,
             tier: BTreeMap::new(),
             partitions: topics.iter().map(|topic| topic.partitions.len()).sum(),
@@ -164,6 +168,7 @@ impl Status {
         ClusterFacts {
             has_controller: self.quorum.is_ok(),
             voters: self.voters,
+            feature_levels: self.feature_levels,
             brokers: self.brokers.iter().map(|facts| self.with_details(*facts)).collect(),
             offline_partitions: self.offline.len(),
             unknown_partitions: self.unknown.len(),
@@ -172,7 +177,7 @@ impl Status {
         }
     }
 
-    /// The admin server knows some of the condition of a broker that has told none, because it is silent or of an older version.
+    /// The admin server knows some of the condition of a broker that has told none, because it is silent.
     fn with_details(&self, mut facts: BrokerFacts) -> BrokerFacts {
         if facts.condition == Condition::default()
             && let Some(details) = self.details_of(facts.id)
@@ -329,6 +334,7 @@ impl Status {
         json!({
             "cluster": self.members.cluster_id,
             "controller": self.controller(),
+            "feature_level": Some(self.feature_levels.current).filter(|level| *level > 0),
             "problems": self.problems(),
             "fenced_replicas": self.fences.iter().map(FenceReport::to_string).collect::<Vec<_>>(),
             "notices": self.notices(),
@@ -474,6 +480,7 @@ mod tests {
             address: Some(format!("host:919{id}")),
         };
         let mut status = Status {
+            feature_levels: FeatureLevels::default(),
             fences: Vec::new(),
             members: Members {
                 cluster_id: "c".to_owned(),

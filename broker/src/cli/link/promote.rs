@@ -182,18 +182,15 @@ async fn wait(
 }
 
 async fn cancel(link: &mut LinkClient, selection: &Selection) -> Result<LinkStatus> {
-    if let Ok(status) = link.call(Method::POST, "/cancel", selection).await {
-        return Ok(status);
-    }
+    let error = match link.call(Method::POST, "/cancel", selection).await {
+        Ok(status) => return Ok(status),
+        Err(error) => error,
+    };
+    // The promotion may have ended meanwhile.
     let status = link.status().await?;
-    if status.state != State::Promoting && status.topics.iter().all(|topic| topic.state != State::Promoting) {
-        return Ok(status);
-    }
-    // Below feature level 11, only `/resume` cancels a promotion. It is refused once the link is promoted.
-    match link.call(Method::POST, "/resume", selection).await {
-        Err(e) => link.status().await.ok().filter(|status| status.state == State::Promoted).ok_or(e),
-        resumed => resumed,
-    }
+    let is_promoting =
+        status.state == State::Promoting || status.topics.iter().any(|topic| topic.state == State::Promoting);
+    if is_promoting { Err(error) } else { Ok(status) }
 }
 
 fn report_losses(before: &LinkStatus, filter: &Regex, out: &mut impl Write) -> Result<()> {

@@ -13,7 +13,7 @@ use chronik_logic_data::metadata::TopicConfig;
 use super::produce::produce;
 use super::{Acks, Footprint, Offsets, PartitionHandle, Producing};
 use crate::metrics::ReplicaTraffic;
-use crate::partition::replica::ResyncRefused;
+use crate::partition::replica::NoOtherInSync;
 use crate::partition::waiting::Confirmation;
 use crate::partition::{DeleteRefused, FoundOffset, Listeners, Partition, ReadBytes, ReadError, Refused};
 
@@ -71,7 +71,7 @@ impl PartitionHandle for Partition {
         self.appender().until_committed(end)
     }
 
-    fn resynchronize(&self) -> Result<(), ResyncRefused> {
+    fn resynchronize(&self) -> Result<(), NoOtherInSync> {
         self.withdrawing().resynchronize()
     }
 

@@ -21,7 +21,7 @@ use chronik_logic_data::metadata::TopicConfig;
 pub use self::repair::read_for_repair;
 use crate::clock::SystemClock;
 use crate::metrics::{ProfileMetrics, ReplicaTraffic};
-use crate::partition::replica::ResyncRefused;
+use crate::partition::replica::NoOtherInSync;
 use crate::partition::waiting::Confirmation;
 use crate::partition::{Accepted, DeleteRefused, FoundOffset, Listeners, ReadBytes, ReadError, Refused};
 pub use crate::partition::{Footprint, Offsets};
@@ -156,8 +156,8 @@ pub trait PartitionHandle: Send + Sync {
     /// Makes this replica leave the ISR, discard its log, and fetch it again from the leader.
     ///
     /// # Errors
-    /// See [`ResyncRefused`]; nothing has changed then.
-    fn resynchronize(&self) -> Result<(), ResyncRefused>;
+    /// See [`NoOtherInSync`]; nothing has changed then.
+    fn resynchronize(&self) -> Result<(), NoOtherInSync>;
 
     /// The settings of its topic.
     fn config(&self) -> Arc<TopicConfig>;

@@ -4,7 +4,6 @@ use std::io;
 use std::path::Path;
 
 use chronik_base_protocol::ids::TopicIdPartition;
-use chronik_logic_data::feature_level::FEATURE_LEVEL;
 
 use crate::directory::durable;
 use crate::segments::Segments;
@@ -48,8 +47,7 @@ pub fn accept_losses(
     }
 
     if fenced.iter().any(|partition| is_selected(partition.id)) {
-        // The newest feature level is safe here: the checkpoint contains only what the cluster's level has allowed.
-        durable::replace(data_dir, CHECKPOINT_FILE, &checkpoint.encode(FEATURE_LEVEL))?;
+        durable::replace(data_dir, CHECKPOINT_FILE, &checkpoint.encode())?;
     }
     Ok(fenced)
 }

@@ -21,7 +21,6 @@ use chronik_base_protocol::ids::{
 use chronik_base_threads::lock;
 use chronik_logic_data::clock::Now;
 use chronik_logic_data::expired::Expired;
-use chronik_logic_data::feature_level::INTEGRITY_LEVEL;
 use chronik_logic_data::fence_report::FenceReport;
 use chronik_logic_data::flow::pacing::PIECE_BYTES_MAX;
 use chronik_logic_data::internal_topics::INTERNAL_TOPICS;
@@ -301,10 +300,6 @@ impl LogManager {
     ) -> io::Result<()> {
         let save = |segments: &mut Segments| self.save_replayed(found, segments, topic);
         let Err(e) = segments.in_new_files(save) else { return Ok(()) };
-        if self.disk.live.load().feature_level < INTEGRITY_LEVEL {
-            return Err(e);
-        }
-
         let Some(dir) = segments.use_fallback() else { return Err(e) };
         tracing::error!(
             topic = &*topic.name,
@@ -451,8 +446,10 @@ impl LogManager {
         self.queues.fenced.store(Arc::new(fenced.map(|broker| broker.broker_id).collect()));
         self.queues.feature_level.store(image.feature_level(), Ordering::Relaxed);
         let live = LiveSettings::of(image);
-        if **self.disk.live.load() != live {
-            self.disk.set_live(live);
+        let has_changed = **self.disk.live.load() != live;
+        // Also with the default settings: nothing bypasses the write-ahead log before the first call.
+        self.disk.set_live(live);
+        if has_changed {
             self.disk.work.lock().partitions_changed = true;
         }
     }

@@ -7,7 +7,6 @@ use std::path::{Path, PathBuf};
 
 use chronik_base_protocol::ids::{TopicIdPartition, WalPosition};
 use chronik_base_protocol::record_batch::BatchBuilder;
-use chronik_logic_data::feature_level::FEATURE_LEVEL;
 use chronik_logic_data::flow::profile::{PolicyKind, WalProfile};
 use chronik_logic_data::log::FirstBatch;
 use chronik_logic_data::wal::format::BLOCK;
@@ -110,7 +109,7 @@ fn a_log_that_ends_before_a_checkpointed_truncation_has_lost_records() {
     storage.restart_after(|data_dir| {
         let mut checkpoint = checkpoints::read(data_dir).unwrap().unwrap();
         checkpoint.partitions.get_mut(&id).unwrap().truncated_at = truncated_at;
-        durable::replace(data_dir, checkpoints::CHECKPOINT_FILE, &checkpoint.encode(FEATURE_LEVEL)).unwrap();
+        durable::replace(data_dir, checkpoints::CHECKPOINT_FILE, &checkpoint.encode()).unwrap();
     });
     assert!(storage.partition(id).unwrap().status().fenced().is_some());
     storage.settle();

@@ -3,7 +3,6 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use chronik_logic_data::feature_level::EARLY_ACKS_LEVEL;
 use chronik_logic_data::flow::pacing::Pressure;
 use chronik_logic_data::log::ProducerStateMap;
 use chronik_logic_data::store::checkpoint::{Base, Checkpoint, CheckpointError};
@@ -73,23 +72,22 @@ impl CheckpointWriter {
     /// The contents of the checkpoint's own file. A new base is written first when the changes since the last base add
     /// up to its size, or when most of its producers are gone, which each checkpoint would have to list.
     fn encode(&mut self, disk: &Disk, checkpoint: &Checkpoint, pressure: Pressure) -> Vec<u8> {
-        let level = disk.live.load().feature_level;
         let states = checkpoint.partitions.values().filter_map(|partition| partition.producers.as_ref());
         let producers: usize = states.map(ProducerStateMap::len).sum();
         let is_base_useful = self.change_bytes < self.whole_bytes && 2 * producers >= self.whole_producers;
         if let Some(base) = self.base.as_ref().filter(|_| is_base_useful) {
-            return checkpoint.encode_changes(base, level);
+            return checkpoint.encode_changes(base);
         }
 
-        let whole = checkpoint.encode(level);
+        let whole = checkpoint.encode();
         self.whole_bytes = whole.len();
         self.whole_producers = producers;
         self.change_bytes = 0;
         self.are_old_bases_removed &= self.base.take().is_none();
 
-        // A base pays off only for a large checkpoint. It needs space, and older brokers cannot read it.
+        // A base pays off only for a large checkpoint. It also needs space.
         let is_large = whole.len() as u64 * WAL_BYTES_PER_WHOLE_BYTE > disk.wal.capacity();
-        if !is_large || level < EARLY_ACKS_LEVEL || disk.space.refuses_produce().is_some() {
+        if !is_large || disk.space.refuses_produce().is_some() {
             return whole;
         }
 
@@ -102,7 +100,7 @@ impl CheckpointWriter {
             disk.wal.pacer(),
             pressure,
         ) {
-            Ok(()) => checkpoint.encode_changes(self.base.insert(base), level),
+            Ok(()) => checkpoint.encode_changes(self.base.insert(base)),
             Err(e) => {
                 tracing::debug!("cannot write a base for checkpoints: {e}");
                 // The checkpoint may need the space of the unfinished file.

@@ -20,7 +20,7 @@ use chronik_logic_data::flow::estimates::Write;
 use chronik_logic_data::flow::pacing::Pressure;
 use chronik_logic_data::flow::{SMALL_GROUP_BYTES, WRITE_BYTES_MIN};
 use chronik_logic_data::wal::commit::{ActiveFile, Done, DoneRun, GroupCommit, Step};
-use chronik_logic_data::wal::format::{FileHeader, VERSION_WITH_BYPASS};
+use chronik_logic_data::wal::format::FileHeader;
 
 use super::buffer::AlignedBuf;
 use super::busy::BusyTime;
@@ -125,7 +125,6 @@ fn open_generation(
 
     let opened = shared.pool().open(slot, base);
     assert_eq!(opened, generation, "a WAL file must have the generation in its header");
-    shared.allows_bypass.store(version >= VERSION_WITH_BYPASS, Ordering::Release);
     Ok((file, ActiveFile { slot, generation, base, file_bytes }))
 }
 
@@ -239,7 +238,6 @@ impl Committer {
         for control in self.inbox.take(entries) {
             match control {
                 Control::Profiles(profiles) => self.commit.set_profiles(&profiles),
-                Control::FileVersion(version) => self.options.file_version = version,
                 Control::FileFree => {
                     self.reported_full = false;
                     // Replaces a damaged file before others take its space.
@@ -284,7 +282,6 @@ impl Committer {
     /// Sends groups to the device until the log has to wait. Returns until when to wait.
     fn write_due_groups(&mut self) -> Option<u64> {
         self.use_mode(self.modes.mode());
-        self.use_file_version();
         let are_busy = self.options.workers.as_ref().is_some_and(|workers| workers.are_busy());
         self.commit.set_workers_busy(are_busy && !self.workers_were_idle);
         loop {
@@ -312,16 +309,6 @@ impl Committer {
             run.client.sealed(logged(run, &bytes));
         }
         self.workers_were_idle = false;
-    }
-
-    /// Continues in another file if that allows runs to bypass the log. Nothing waits for that: on a full disk, the rest of the
-    /// current file is needed for deletions.
-    fn use_file_version(&mut self) {
-        let is_outdated = self.options.file_version >= VERSION_WITH_BYPASS
-            && !self.shared.allows_bypass.load(Ordering::Relaxed);
-        if is_outdated && !self.commit.has_failed() && self.shared.pool().free_slot().is_some() {
-            self.roll(self.commit.next_position(), 0);
-        }
     }
 
     /// Writes the next groups in this mode.

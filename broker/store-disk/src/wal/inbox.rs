@@ -13,8 +13,6 @@ use super::Entry;
 /// Messages to the WAL thread other than entries.
 pub enum Control {
     Profiles(Vec<WalProfile>),
-    /// Further files get this format version, and the log continues in one of them soon.
-    FileVersion(u16),
     /// Files of the pool have been released or removed.
     FileFree,
     /// The disk has time to create a file that the log does not need yet.

@@ -39,7 +39,7 @@ use chronik_logic_data::flow::profile::WalProfile;
 use chronik_logic_data::flow::sizes::Sizes;
 use chronik_logic_data::simulated_bug;
 use chronik_logic_data::wal::commit::Tally;
-use chronik_logic_data::wal::format::{self, Item, VERSION_WITH_BYPASS};
+use chronik_logic_data::wal::format::{self, Item};
 use chronik_logic_data::wal::headers::FileState;
 use chronik_logic_data::wal::pool::Pool;
 use chronik_logic_data::wal::recovery::{self, Checkpointed, Event, PlantedBugs, Recovered, RecoveryError};
@@ -116,7 +116,7 @@ pub struct WalOptions {
     pub id: DiskUuid,
     pub file_bytes: u64,
     pub max_files: usize,
-    /// The format version of the files, until [`Wal::allow_bypass`] raises it.
+    /// The format version of the files.
     pub file_version: u16,
     pub engine: Engine,
     /// The mode to start with. The log replaces it when it changes to another one.
@@ -235,7 +235,6 @@ impl Recovering {
             failed: AtomicBool::new(false),
             progress: Default::default(),
             pacer: Pacer::default(),
-            allows_bypass: AtomicBool::new(false),
             awaits_file: AtomicBool::new(false),
             open_for_reading: Mutex::default(),
         });
@@ -306,8 +305,6 @@ pub struct Shared {
     failed: AtomicBool,
     progress: progress::Progress,
     pacer: Pacer,
-    /// Whether the file that is being written has [`VERSION_WITH_BYPASS`], as all later ones will.
-    allows_bypass: AtomicBool,
     /// Whether the log cannot continue before another file is ready.
     awaits_file: AtomicBool,
     /// The files that are open for reading, by slot. A slot keeps the same file unless that is damaged.
@@ -356,18 +353,6 @@ impl Wal {
     /// The size of the largest entry that fits into a file as it is. For a larger one, a file is extended.
     pub fn max_entry_bytes(&self) -> u64 {
         chronik_logic_data::wal::commit::max_entry_bytes(self.file_bytes)
-    }
-
-    /// Makes the log continue in a file of [`VERSION_WITH_BYPASS`], as soon as it has a free one.
-    pub fn allow_bypass(&self) {
-        if !self.allows_bypass() {
-            self.inbox.control(inbox::Control::FileVersion(VERSION_WITH_BYPASS));
-        }
-    }
-
-    /// Whether `SegmentAppend` entries may be submitted.
-    pub fn allows_bypass(&self) -> bool {
-        self.shared.allows_bypass.load(Ordering::Acquire)
     }
 
     /// An empty buffer that counts in [`Wal::cached_bytes`], like that of a group.

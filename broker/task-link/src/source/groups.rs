@@ -7,7 +7,6 @@ use chronik_client::{Connection, error_name};
 use chronik_cluster_peer::message::link::GroupOffset;
 use chronik_logic_data::group_type::GroupType;
 use chronik_logic_data::link::Filters;
-use chronik_logic_data::link::status::some_of;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::offset_fetch_request::{OffsetFetchRequestGroup, OffsetFetchRequestTopic};
 use kafka_protocol::messages::{
@@ -39,22 +38,6 @@ pub struct Groups {
 impl Groups {
     pub const HIDDEN: &str = "The source shows only the groups that the link's user may describe. Allow \
                               it Describe on the cluster to see all, or select no groups.";
-
-    /// Names the groups whose members could not join here.
-    pub fn protocol_notes(&self, feature_level: u16) -> Vec<String> {
-        let mut too_new: BTreeMap<(&str, u16), Vec<&str>> = BTreeMap::new();
-        for (id, group_type) in &self.types {
-            if let Some(level) = group_type.level_for_members().filter(|level| feature_level < *level) {
-                too_new.entry((group_type.name(), level)).or_default().push(id);
-            }
-        }
-
-        let notes = too_new.into_iter().map(|((protocol, level), ids)| {
-            let groups = some_of(ids);
-            format!("The applications of {groups} use group.protocol={protocol}, which needs feature level {level} here.")
-        });
-        notes.collect()
-    }
 }
 
 #[derive(Default)]

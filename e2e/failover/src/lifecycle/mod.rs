@@ -33,9 +33,12 @@ pub struct Options {
     /// The current version of the broker
     #[arg(long, default_value = "target/ci/chronik")]
     pub program: PathBuf,
-    /// A version with the previous feature level, for the part `upgrade`
+    /// The previous release, for the parts `upgrade` and `upgrade-below-floor`
     #[arg(long, value_name = "PROGRAM")]
     pub previous: Option<PathBuf>,
+    /// The release before that, for the part `upgrade-below-floor`
+    #[arg(long, value_name = "PROGRAM")]
+    pub below_floor: Option<PathBuf>,
     /// A version without clusters, for the part `upgrade-single`
     #[arg(long, value_name = "PROGRAM")]
     pub single: Option<PathBuf>,
@@ -69,6 +72,8 @@ pub enum Part {
     Repair,
     /// Three brokers are upgraded, go back, and are upgraded for good
     Upgrade,
+    /// Three brokers whose feature level is too low for an upgrade are told so, and are upgraded once it is raised
+    UpgradeBelowFloor,
     /// A broker of a version without clusters is upgraded, and grows to three
     UpgradeSingle,
     /// Five brokers on small disks get a skewed load, without and with balancing; `--rate` and `--data-mib` do not apply
@@ -105,22 +110,33 @@ pub async fn run(options: &Options) -> Result<()> {
 
 async fn run_part(part: Part, options: &Options, dir: &Path, table: &mut Table) -> Result<()> {
     let new = &options.program;
+    let previous = || options.previous.as_ref().context("it needs --previous");
     let (first, brokers, founder) = match part {
         Part::Growth => (new, 1, Peers::Listener),
         Part::Restart | Part::Disks | Part::Repair => (new, REPLICAS, Peers::Listener),
-        Part::Upgrade => {
-            (options.previous.as_ref().context("it needs --previous")?, REPLICAS, Peers::Listener)
+        Part::Upgrade => (previous()?, REPLICAS, Peers::Listener),
+        Part::UpgradeBelowFloor => {
+            (options.below_floor.as_ref().context("it needs --below-floor")?, REPLICAS, Peers::Listener)
         }
         Part::UpgradeSingle => (options.single.as_ref().context("it needs --single")?, 1, Peers::None),
         Part::Balance => return balance::run(options, dir, table).await,
     };
-    let mut run = Run::start(options, dir, first, brokers, founder, matches!(part, Part::Upgrade)).await?;
+    let mut run = Run::start(
+        options,
+        dir,
+        first,
+        brokers,
+        founder,
+        matches!(part, Part::Upgrade | Part::UpgradeBelowFloor),
+    )
+    .await?;
     match part {
         Part::Growth => growth::run(&mut run).await?,
         Part::Restart => restart::run(&mut run).await?,
         Part::Disks => disks::run(&mut run).await?,
         Part::Repair => repair::run(&mut run).await?,
         Part::Upgrade => upgrade::three_brokers(&mut run, first, new).await?,
+        Part::UpgradeBelowFloor => upgrade::below_floor(&mut run, previous()?, new).await?,
         Part::UpgradeSingle => upgrade::single_broker(&mut run, new).await?,
         Part::Balance => unreachable!("it has a load of its own"),
     }

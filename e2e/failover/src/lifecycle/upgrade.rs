@@ -28,6 +28,29 @@ pub async fn three_brokers(run: &mut Run, old: &Path, new: &Path) -> Result<()> 
     run.step("3 brokers drained and restarted", roll).await
 }
 
+/// The cluster was founded by the release before `previous`, and nobody has raised its level.
+pub async fn below_floor(run: &mut Run, previous: &Path, new: &Path) -> Result<()> {
+    run.step("to the previous release", async |cluster| replace_all(cluster, previous).await).await?;
+    run.step("the first new broker names the step", async |cluster| {
+        let before = level(2).await?;
+        stop_when_safe(cluster, 1).await?;
+        cluster.broker(1).program = new.to_owned();
+        expect_message(&cluster.broker(1).start_refused().await?, "`chronik cluster upgrade`")?;
+        start_as(cluster, 1, previous).await?;
+        ensure!(level(1).await? == before, "the refused broker has changed the level");
+        Ok(())
+    })
+    .await?;
+    run.step("the previous release raises the level", async |cluster| {
+        let current = std::mem::replace(&mut cluster.tools.program, previous.to_owned());
+        let raised = raise_level(cluster).await;
+        cluster.tools.program = current;
+        raised
+    })
+    .await?;
+    run.step("to the new version", async |cluster| replace_all(cluster, new).await).await
+}
+
 pub async fn single_broker(run: &mut Run, new: &Path) -> Result<()> {
     run.step("the only broker to the new version", async |cluster| {
         cluster.broker(1).peers = Peers::Listener;
@@ -37,7 +60,7 @@ pub async fn single_broker(run: &mut Run, new: &Path) -> Result<()> {
     run.step("1 to 3 brokers, 3 replicas", growth::to_three).await
 }
 
-/// Without drains, which feature levels below 3 do not have.
+/// Without drains, which the first version does not have.
 async fn replace_all(cluster: &mut Cluster, program: &Path) -> Result<()> {
     for id in controller_last(cluster).await? {
         stop_when_safe(cluster, id).await?;

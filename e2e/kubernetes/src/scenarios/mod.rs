@@ -125,7 +125,10 @@ pub const ALL: [Scenario; 31] = [
         release,
         "helm upgrade from the previous release by the manual, under load; a wrong DNS domain heals"
     ),
-    scenario!(upgrade, "from older charts, operator and broker; nothing restarts unasked"),
+    scenario!(
+        upgrade,
+        "charts, operator and broker of the previous release one by one; nothing restarts unasked"
+    ),
     scenario!(large_kubernetes, "the operator's memory and requests beside 5,000 nodes and 25,000 volumes"),
 ];
 

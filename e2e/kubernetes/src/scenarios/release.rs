@@ -7,49 +7,67 @@ use serde_json::json;
 
 use super::Figures;
 use super::traffic::Traffic;
-use crate::stage::api::items;
 use crate::stage::cluster::{Cluster, LIMIT};
 use crate::stage::wait::until;
 use crate::stage::{BROKER_IMAGE, OPERATOR, SYSTEM, Stage, manifest};
 
 const NAMESPACE: &str = "e2e-release";
+const BELOW_FLOOR_IMAGE: &str = "localhost/chronik-broker:below-floor";
+/// The newest feature level of the previous release.
+const FLOOR_LEVEL: u16 = 14;
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 pub async fn run(stage: &Stage, figures: &Figures) -> Result<()> {
     stage.ensure_nodes(&[1, 2, 3]).await?;
     stage.namespace(NAMESPACE).await?;
-    under_load(Cluster { stage, namespace: NAMESPACE, name: "first" }, figures).await?;
+    under_load(Cluster { stage, namespace: NAMESPACE, name: "first" }, None, figures).await?;
+    under_load(Cluster { stage, namespace: NAMESPACE, name: "aged" }, Some(BELOW_FLOOR_IMAGE), figures)
+        .await?;
     wrong_domain(Cluster { stage, namespace: NAMESPACE, name: "astray" }).await?;
     stage.delete_namespace(NAMESPACE).await?;
     stage.uninstall_operator().await
 }
 
-async fn under_load(cluster: Cluster<'_>, figures: &Figures) -> Result<()> {
+/// With `founder`, the cluster is founded with that image, and keeps its lower feature level under the previous release.
+async fn under_load(cluster: Cluster<'_>, founder: Option<&str>, figures: &Figures) -> Result<()> {
     let stage = cluster.stage;
+    if let Some(image) = founder {
+        let archive = stage.old.join("below-floor/images/chronik-broker.tar");
+        stage.kubernetes.load_version(&archive, BROKER_IMAGE, image)?;
+    }
     install_previous(stage, &[]).await?;
-    create(cluster).await?;
+    create(cluster, founder).await?;
     cluster.wait_settled().await?;
-    has_version(cluster, "0.1.0").await?;
+    if founder.is_some() {
+        let before = cluster.instances().await?;
+        cluster.patch(json!({"image": null})).await?;
+        cluster.wait_rolled(&before).await?;
+    }
+    has_level(cluster, if founder.is_some() { FLOOR_LEVEL - 1 } else { FLOOR_LEVEL }).await?;
 
     let mut traffic = Traffic::start(cluster, 3).await?;
     let before = cluster.instances().await?;
     let roll = async {
         upgrade(stage, &[]).await?;
         cluster.wait_rolled(&before).await?;
-        has_version(cluster, VERSION).await
+        has_level(cluster, FLOOR_LEVEL).await
     };
-    traffic.step("helm upgrade", roll).await?;
-    let raise = ["exec", "first-main-0", "-n", NAMESPACE, "--", "chronik", "cluster", "upgrade"];
-    traffic.step("feature level raised", async { stage.kubectl(&raise).await.map(drop) }).await?;
-    traffic.finish(|line| figures.add(line)).await
+    traffic.step(&format!("helm upgrade of {}", cluster.name), roll).await?;
+
+    let raise = async {
+        cluster.patch(json!({"config": {"chronik.feature.level.wait.ms": "1000"}})).await?;
+        has_level(cluster, FLOOR_LEVEL + 1).await
+    };
+    traffic.step("the feature level rises by itself", raise).await?;
+    traffic.finish(|line| figures.add(line)).await?;
+    stage.delete(NAMESPACE, "chronikcluster", cluster.name, LIMIT).await
 }
 
 /// The previous operator has given the brokers names that do not resolve. Their image stays the same.
 async fn wrong_domain(cluster: Cluster<'_>) -> Result<()> {
     let stage = cluster.stage;
     install_previous(stage, &["--set", "clusterDomain=wrong.test"]).await?;
-    create(cluster).await?;
-    cluster.patch(json!({"image": BROKER_IMAGE})).await?;
+    create(cluster, Some(BROKER_IMAGE)).await?;
     cluster
         .prints(&["get", "chronikcluster", cluster.name, "-o", "yaml"], &["ready: 1/3", "wrong.test:9645"])
         .await?;
@@ -59,9 +77,10 @@ async fn wrong_domain(cluster: Cluster<'_>) -> Result<()> {
     cluster.wait_voters(3).await.map(drop)
 }
 
-async fn create(cluster: Cluster<'_>) -> Result<()> {
+async fn create(cluster: Cluster<'_>, image: Option<&str>) -> Result<()> {
     let mut three = manifest::cluster(NAMESPACE, cluster.name);
     three["spec"]["pools"][0]["replicas"] = json!(3);
+    three["spec"]["image"] = json!(image);
     cluster.stage.volumes("local", &[1, 2, 3]).await?;
     cluster.stage.apply(&three).await
 }
@@ -91,11 +110,11 @@ fn import_images(stage: &Stage, dir: PathBuf) -> Result<()> {
     tokio::task::block_in_place(|| ["broker", "operator"].into_iter().try_for_each(import))
 }
 
-async fn has_version(cluster: Cluster<'_>, version: &str) -> Result<()> {
-    until(format!("all brokers have version {version}"), LIMIT, || async {
-        let object = cluster.object().await?;
-        let brokers = items(&object, "/status/brokers");
-        ensure!(brokers.iter().all(|broker| broker["version"] == version), "they are {brokers:?}");
+async fn has_level(cluster: Cluster<'_>, level: u16) -> Result<()> {
+    until(format!("the cluster has feature level {level}"), LIMIT, || async {
+        let found =
+            cluster.stage.broker_admin(NAMESPACE, cluster.name, "/v1/cluster").await?["featureLevel"].take();
+        ensure!(found == level, "it has level {found}");
         Ok(())
     })
     .await

@@ -1,4 +1,4 @@
-//! Charts, operator and broker of an older version are upgraded one by one under load. Then the cluster grows.
+//! Charts, operator and broker of the previous release are upgraded one by one under load. Then the cluster grows.
 
 use anyhow::{Result, ensure};
 use serde_json::json;
@@ -16,9 +16,9 @@ pub async fn run(stage: &Stage, figures: &Figures) -> Result<()> {
     let cluster = Cluster { stage, namespace: NAMESPACE, name: "aged" };
     stage.namespace(NAMESPACE).await?;
     stage.volume(2).await?;
-    cluster.install(&stage.old.join("first"), &install::values()).await?;
+    cluster.install(&stage.old.join("previous"), &install::values()).await?;
     cluster.wait_ready().await?;
-    // Unlike the chart's cluster, this one sets no resources, for which newer operators have a default.
+    // Unlike the chart's cluster, this one leaves everything to the operator's defaults.
     let bare = Cluster { name: "bare", ..cluster };
     let mut minimal = manifest::cluster(NAMESPACE, bare.name);
     minimal["spec"]["pools"][0] =
@@ -58,7 +58,7 @@ pub async fn run(stage: &Stage, figures: &Figures) -> Result<()> {
 
 /// Removes the current operator and its CRDs first.
 async fn install_old_operator(stage: &Stage) -> Result<()> {
-    let old = stage.old.join("first");
+    let old = stage.old.join("previous");
     ensure!(old.is_dir(), "{} is missing: run `cargo xtask e2e upgrade`, which builds it", old.display());
     stage.ensure_nodes(&[1, 2, 3]).await?;
     for (program, image) in [("broker", BROKER_IMAGE), ("operator", OPERATOR_IMAGE)] {
@@ -70,11 +70,15 @@ async fn install_old_operator(stage: &Stage) -> Result<()> {
     stage.install_operator_from(&old, &["--set", "image.tag=old,brokerImage.tag=old"]).await
 }
 
-/// Waits until the new operator, which alone writes `activePools`, finds the cluster ready and has nothing to do.
+/// Waits until the operator has reconciled a new generation of the cluster, finds it ready and has nothing to do.
 async fn wait_adopted(cluster: Cluster<'_>) -> Result<()> {
+    // Only the new CRD and the new operator know this field.
+    cluster.patch(json!({"holdFeatureLevel": true})).await?;
     until("a status of the new operator", LIMIT, || async {
-        let status = cluster.wait_ready().await?["status"].take();
-        ensure!(status["activePools"].is_array() && status["operation"].is_null(), "the status is {status}");
+        let object = cluster.wait_ready().await?;
+        let status = &object["status"];
+        let is_current = status["observedGeneration"] == object["metadata"]["generation"];
+        ensure!(is_current && status["operation"].is_null(), "the status is {status}");
         Ok(())
     })
     .await

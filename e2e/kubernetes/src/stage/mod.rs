@@ -60,7 +60,7 @@ pub struct Stage {
     pub root: PathBuf,
     /// Directory for ledgers and for diagnostics after a failure.
     pub out: PathBuf,
-    /// Directory with `charts` and `images` of two older versions, in `first` and `previous`, and the current release in `dist`.
+    /// Directory with `charts` and `images` of two older versions, in `previous` and `below-floor`, and the current release in `dist`.
     pub old: PathBuf,
     /// Path of `chronik-e2e-client`, for load from outside Kubernetes.
     pub client: PathBuf,

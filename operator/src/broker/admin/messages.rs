@@ -1,4 +1,4 @@
-//! The requests and responses of the admin API, as far as the operator needs them. Fields that older brokers lack are optional.
+//! The requests and responses of the admin API, as far as the operator needs them.
 
 use chronik_logic_data::health::Condition;
 use chronik_logic_data::internal_topics::INTERNAL_TOPICS;
@@ -6,41 +6,33 @@ use serde::{Deserialize, Serialize};
 
 /// `GET /v1/identity`: ids, version and configuration of a broker.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
-#[serde(rename_all = "camelCase")]
+#[serde(rename_all = "camelCase", default)]
 pub struct Identity {
     pub broker_id: i32,
     pub cluster_id: String,
     pub disk_uuid: String,
-    #[serde(default)]
     pub wal_disk_uuid: Option<String>,
-    /// What is mounted at its directories. Older versions report neither this nor `commit`.
-    #[serde(default)]
+    /// What is mounted at its directories.
     pub mounts: String,
     pub version: String,
-    #[serde(default)]
     pub commit: String,
-    /// 0 if this version does not report it.
-    #[serde(default)]
     pub supported_feature_level: u16,
     /// `io_uring` or `pwrite`.
     pub wal_engine: String,
-    #[serde(default)]
     pub wal_engine_reason: String,
     pub config_hash: String,
-    #[serde(default)]
     pub tier: Option<TierReport>,
 }
 
 /// The tier as one broker sees it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
-#[serde(rename_all = "camelCase")]
+#[serde(rename_all = "camelCase", default)]
 pub struct TierReport {
     /// `None` if the broker has no store.
     pub url: Option<String>,
     pub error: Option<String>,
     pub is_behind: bool,
     /// What the partitions that it leads have in the tier.
-    #[serde(default)]
     pub size_bytes: u64,
 }
 
@@ -67,33 +59,28 @@ impl TierStatus {
 
 /// `GET /v1/cluster`: the cluster, according to the metadata of this broker.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
-#[serde(rename_all = "camelCase")]
+#[serde(rename_all = "camelCase", default)]
 pub struct Cluster {
     pub cluster_id: String,
     pub controller_id: Option<i32>,
-    #[serde(default)]
     pub feature_level: u16,
-    #[serde(default)]
     pub metadata_offset: u64,
     pub brokers: Vec<ClusterBroker>,
     /// The number of voters whose disks no broker has any more.
-    #[serde(default)]
     pub replaced_voters: usize,
     pub partitions: PartitionCounts,
-    /// The first topics that would not survive the loss of one broker. Older versions do not report them.
-    pub topics_at_risk: Option<Vec<String>>,
+    /// The first topics that would not survive the loss of one broker.
+    pub topics_at_risk: Vec<String>,
     /// Whether `min.insync.replicas` can be left unset.
-    #[serde(default)]
     pub safe_defaults: bool,
     /// Why the broker rejects all produce requests at the moment, if it does.
-    #[serde(default)]
     pub produce_refused: Option<String>,
-    /// The clusters that this one descends from by restores, the nearest first. Older versions do not report them.
-    pub restored_from: Option<Vec<String>>,
+    /// The clusters that this one descends from by restores, the nearest first.
+    pub restored_from: Vec<String>,
     /// The earlier time to which it was restored, in milliseconds since 1970.
     pub restored_at_ms: Option<i64>,
-    /// What the broker knows of its own state. Older versions do not report it.
-    pub condition: Option<Condition>,
+    /// What the broker knows of its own state.
+    pub condition: Condition,
 }
 
 impl Cluster {
@@ -104,62 +91,48 @@ impl Cluster {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
-#[serde(rename_all = "camelCase")]
+#[serde(rename_all = "camelCase", default)]
 pub struct ClusterBroker {
     pub id: i32,
     pub fenced: bool,
-    #[serde(default)]
     pub listeners: Vec<String>,
-    #[serde(default)]
     pub draining: bool,
     pub impairment: Option<String>,
-    #[serde(default)]
     pub cordoned: bool,
-    #[serde(default)]
     pub decommissioning: bool,
-    #[serde(default)]
     pub voter: bool,
     pub rack: Option<String>,
-    /// The node that it has registered. `None` if it has started below feature level 11.
+    /// The node that it has registered.
     pub node: Option<String>,
-    /// The number of partitions with a replica on this broker. Older versions report neither this nor `voter`.
-    pub replicas: Option<i64>,
+    /// The number of partitions with a replica on this broker.
+    pub replicas: i64,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
-#[serde(rename_all = "camelCase")]
+#[serde(rename_all = "camelCase", default)]
 pub struct PartitionCounts {
     pub total: i64,
     pub under_replicated: i64,
     pub under_min_isr: i64,
     pub offline: i64,
     /// Partitions that are not served, because records are lost.
-    #[serde(default)]
     pub fenced: i64,
 }
 
 /// `GET /v1/brokers/{id}/pre-restart` and `/disk-loss-safe`: whether it is safe to stop a broker now, or to discard its disk.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
-#[serde(rename_all = "camelCase")]
+#[serde(rename_all = "camelCase", default)]
 pub struct SafetyCheck {
     pub broker_id: i32,
     pub safe: bool,
     /// Partitions that would go offline or below min ISR, but not with another order of restarts. At most 100.
-    #[serde(default)]
     pub blocking: Vec<PartitionReason>,
     /// Partitions that go offline whatever the order of restarts, because they have too few replicas. At most 100.
-    #[serde(default)]
     pub unavoidable: Vec<PartitionReason>,
     /// Reasons that concern the broker as a whole.
-    #[serde(default)]
     pub reasons: Vec<String>,
-    #[serde(default)]
     pub blocking_count: u64,
-    #[serde(default)]
     pub unavoidable_count: u64,
-    /// The brokers that were checked together with this one.
-    #[serde(default)]
-    pub with: Vec<i32>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]

@@ -67,14 +67,10 @@ async fn not_ready_is_not_an_error() {
 }
 
 #[tokio::test]
-async fn only_older_brokers_have_no_plan() {
+async fn a_plan_may_be_larger_than_other_responses() {
     let plan = BalancePlan { obstacles: vec!["x".repeat(RESPONSE_BYTES_MAX)], ..BalancePlan::default() };
     let (admin, _serving) = one_response(http("200 OK", &serde_json::to_string(&plan).unwrap())).await;
-    assert!(admin.balance().await.unwrap() == Some(plan));
-    for status in ["404 Not Found", "409 Conflict"] {
-        let (admin, _serving) = one_response(http(status, "")).await;
-        assert_eq!(admin.balance().await.unwrap(), None);
-    }
+    assert!(admin.balance().await.unwrap() == plan);
     let (admin, _serving) = one_response(http("503 Service Unavailable", "")).await;
     assert!(admin.balance().await.is_err());
 }

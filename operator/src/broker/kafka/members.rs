@@ -1,7 +1,9 @@
 //! Changes the members of a cluster, and its feature level. Each call succeeds if there is nothing to change.
 
+use chronik_client::Resource;
 use chronik_client::ResponseError;
 use chronik_logic_controller::FEATURE_NAME;
+use chronik_logic_data::metadata::config::UNCLEAN_ELECTION;
 
 use super::{CHANGE_TIMEOUT, Kafka, KafkaError, READ_TIMEOUT, call};
 
@@ -26,6 +28,21 @@ impl Kafka {
             }
             _ => Ok(()),
         }
+    }
+
+    /// The topics on which `unclean.leader.election.enable` is true, by their own setting or by that of the brokers.
+    pub async fn topics_with_unclean_elections(&mut self) -> Result<Vec<String>, KafkaError> {
+        let mut found = Vec::new();
+        for topic in call(&self.metrics, "metadata", READ_TIMEOUT, self.client.cluster(None)).await?.topics {
+            let (resource, names) = (Resource::Topic(topic.name.clone()), [UNCLEAN_ELECTION.to_string()]);
+            let settings = self.client.config_details(&resource, &names);
+            let settings = call(&self.metrics, "describe_configs", READ_TIMEOUT, settings).await?;
+            let mut values = settings.iter().filter_map(|setting| setting.entry.value.as_deref());
+            if values.any(|value| value.eq_ignore_ascii_case("true")) {
+                found.push(topic.name);
+            }
+        }
+        Ok(found)
     }
 
     /// Raises the feature level. Versions that do not support it cannot run the cluster afterwards.

@@ -29,13 +29,8 @@ pub struct Moving {
 }
 
 impl Kafka {
-    /// The moves that spread all replicas and preferred leaders evenly, and give the named topics at least that many replicas, as
-    /// far as there are brokers. Moves in progress count as done. All brokers must be running.
-    pub async fn plan_spread(&mut self, internal_factors: &[(&str, usize)]) -> Result<Vec<Move>, KafkaError> {
-        Ok(new_moves(self.placement_of_running().await?.spread(internal_factors)))
-    }
-
-    /// Like [`Kafka::plan_spread`], but only the moves that add replicas.
+    /// The moves that give the named topics at least that many replicas, as far as there are brokers. Moves in progress count as
+    /// done. All brokers must be running.
     pub async fn plan_growth(&mut self, internal_factors: &[(&str, usize)]) -> Result<Vec<Move>, KafkaError> {
         Ok(growing(&self.placement_of_running().await?, internal_factors))
     }

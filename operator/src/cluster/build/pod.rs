@@ -230,7 +230,7 @@ pub fn container_security(custom: Option<&SecurityContext>) -> SecurityContext {
     context
 }
 
-/// Settings that differ between brokers, or that older brokers lack: brokers ignore unknown variables, but not unknown keys.
+/// Settings that differ between brokers or pools, or whose change must not reach a container that restarts in an old pod.
 fn environment(input: &Input<'_>, pool: &Pool) -> Vec<EnvVar> {
     let mut variables = vec![
         variable("CHRONIK_BROKER_ID", "metadata.labels['apps.kubernetes.io/pod-index']"),
@@ -245,7 +245,7 @@ fn environment(input: &Input<'_>, pool: &Pool) -> Vec<EnvVar> {
     // The broker has this setting in its file, too. The variable is for the tools that `kubectl exec` runs.
     set("CHRONIK_ADMIN_TOKEN_FILE", settings::TOKEN_FILE.to_string());
     if input.cluster.spec.tier.is_some() {
-        // Backups record this name, by which a restore finds them. Older brokers would refuse it in `broker.yaml`.
+        // Backups record this name, by which a restore finds them.
         set("CHRONIK_RESTORE_NAME", format!("{}/{}", input.names.namespace, input.names.cluster));
     }
 

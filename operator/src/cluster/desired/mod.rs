@@ -3,6 +3,7 @@
 //! template. Pure functions.
 
 pub(crate) mod address;
+pub(crate) mod floor;
 pub(crate) mod ip_families;
 pub mod metadata;
 pub(crate) mod placement;

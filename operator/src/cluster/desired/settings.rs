@@ -3,22 +3,25 @@
 use std::collections::BTreeMap;
 
 use chronik_logic_data::balance;
-use chronik_logic_data::feature_level::{ADAPTIVE_HIGH_LEVEL, BALANCE_LEVEL};
+use chronik_logic_data::feature_level::FEATURE_LEVEL;
 use chronik_logic_data::flow::profile::WEIGHT_FIELD;
+use chronik_logic_data::metadata::config::LEVEL_WAIT;
 use chronik_logic_data::metadata::config::tier::{ALL_TOPICS, decides_retention};
 
+use super::floor::supported_level;
 use super::tier;
 use crate::cluster::observed::facts::{Facts, PodFacts};
 use crate::crd::ChronikClusterSpec;
 use crate::crd::cluster::{Ack, Balance, Engine, Listener, ListenerType, Policy, Pool, WalProfile};
 
 /// Broker settings that can be changed without a restart. A test compares this list with the broker's own table.
-pub const LIVE_SETTINGS: [&str; 69] = [
+pub const LIVE_SETTINGS: [&str; 70] = [
     "chronik.balance",
     "chronik.balance.interval.ms",
     "chronik.balance.traffic.min.bytes.per.second",
     "chronik.compaction.replica.wait.ms",
     "chronik.election.wait.ms",
+    "chronik.feature.level.wait.ms",
     "chronik.group.memory.bytes",
     "chronik.metrics.lag.series.max",
     "chronik.partitions.per.broker.max",
@@ -139,7 +142,7 @@ pub fn static_settings(spec: &ChronikClusterSpec, cluster_id: &str) -> BTreeMap<
     }
 
     derive("chronik.data.dir", DATA_DIR.into());
-    // The environment of each pod overrides this. Pods of older operators lack that variable.
+    // The environment of each pod overrides this. It stays in the file, whose hash must not change.
     if spec.pools.first().is_some_and(|pool| pool.storage.wal_volume.is_some()) {
         derive("chronik.wal.dir", WAL_DIR.into());
     }
@@ -176,8 +179,8 @@ pub struct Live {
     pub settings: BTreeMap<String, String>,
     /// Some broker may have no store yet, so the use of the tier by all topics is left as it is.
     pub awaits_store: bool,
-    /// Some broker may not know `chronik.balance`, so it is left as it is.
-    pub awaits_level: bool,
+    /// Some broker may not know the setting that holds the feature level, so it is left as it is.
+    pub awaits_upgrade: bool,
 }
 
 impl Live {
@@ -187,13 +190,12 @@ impl Live {
         self.settings.contains_key(name)
             || decides_retention(name)
             || self.awaits_store && name == ALL_TOPICS
-            || self.awaits_level && name == balance::MODE
+            || self.awaits_upgrade && name == LEVEL_WAIT
     }
 }
 
 /// The live settings of a spec, for the brokers as they run now.
 pub fn live(spec: &ChronikClusterSpec, facts: &Facts) -> Live {
-    let feature_level = facts.view().map(|view| view.feature_level);
     let mut settings: BTreeMap<String, String> =
         spec.config.iter().filter(|(name, _)| is_live(name)).map(|(n, v)| (n.clone(), v.clone())).collect();
     if let Some(profile) = &spec.default_wal_profile {
@@ -203,24 +205,22 @@ pub fn live(spec: &ChronikClusterSpec, facts: &Facts) -> Live {
         settings.insert(ALL_TOPICS.into(), true.to_string());
     }
 
-    // Settings that some broker may not be able to use yet are left out.
-    let awaits_level = awaits_level(spec, facts);
-    if let Some(mode) = spec.balance.filter(|_| !awaits_level) {
+    if let Some(mode) = spec.balance {
         settings.insert(balance::MODE.into(), balance_mode(mode).into());
+    }
+
+    // Settings that some broker may not be able to use yet are left out. The previous release never raises the level by itself.
+    let awaits_upgrade =
+        spec.hold_feature_level && supported_level(facts).is_none_or(|level| level < FEATURE_LEVEL);
+    if spec.hold_feature_level && !awaits_upgrade {
+        settings.insert(LEVEL_WAIT.into(), "-1".into());
     }
     let awaits_store = tier::awaits_store(spec, facts) || is_outdated_broker_stopping(facts);
     let awaits_store = awaits_store && settings.remove(ALL_TOPICS).is_some();
 
-    let profiles = spec
-        .wal_profiles
-        .iter()
-        .map(|(name, profile)| (name.clone(), profile_fields(name, profile, feature_level)));
-    Live { profiles: profiles.collect(), settings, awaits_store, awaits_level }
-}
-
-/// Whether `spec.balance` has to wait for a higher feature level.
-pub fn awaits_level(spec: &ChronikClusterSpec, facts: &Facts) -> bool {
-    spec.balance.is_some() && facts.view().is_none_or(|view| view.feature_level < BALANCE_LEVEL)
+    let profiles =
+        spec.wal_profiles.iter().map(|(name, profile)| (name.clone(), profile_fields(name, profile)));
+    Live { profiles: profiles.collect(), settings, awaits_store, awaits_upgrade }
 }
 
 fn balance_mode(balance: Balance) -> &'static str {
@@ -239,21 +239,9 @@ fn is_outdated_broker_stopping(facts: &Facts) -> bool {
 
 /// The fields to set for a profile: for a built-in one those that differ from its definition, for others all, with the
 /// defaults of `high`.
-fn profile_fields(
-    name: &str,
-    profile: &WalProfile,
-    feature_level: Option<u16>,
-) -> BTreeMap<&'static str, String> {
+fn profile_fields(name: &str, profile: &WalProfile) -> BTreeMap<&'static str, String> {
     let built_in = built_in(name);
-    let mut base = built_in.or_else(|| self::built_in("high")).copied();
-
-    // Older brokers define `high` with another policy.
-    if let Some([policy, ..]) = &mut base
-        && (name == "high" || built_in.is_none())
-        && feature_level.is_some_and(|level| level < ADAPTIVE_HIGH_LEVEL)
-    {
-        *policy = "pipelined";
-    }
+    let base = built_in.or_else(|| self::built_in("high")).copied();
 
     let mut fields = BTreeMap::new();
     for (n, field) in PROFILE_FIELDS.into_iter().enumerate() {
@@ -266,7 +254,6 @@ fn profile_fields(
         }
     }
 
-    // Only if it is set, since older brokers reject it.
     fields.extend(profile.weight.map(|weight| (WEIGHT_FIELD, weight.to_string())));
     fields
 }
@@ -315,6 +302,9 @@ pub fn config_hash(config: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use chronik_logic_data::feature_level::FLOOR_LEVEL;
+
+    use crate::cluster::desired::floor::tests::brokers_supporting;
     use chronik_logic_data::flow::profile::{self, WalProfile as Core};
     use chronik_logic_data::metadata::config::{BROKER_SETTINGS, Update};
 
@@ -356,39 +346,33 @@ mod tests {
     }
 
     #[test]
-    fn profiles_keep_their_policy_until_all_brokers_are_upgraded() {
-        let mut spec = small().spec;
-        let profiles = serde_json::json!({"high": {"policy": "adaptive"}, "own": {}, "medium": {}});
-        spec.wal_profiles = serde_json::from_value(profiles).unwrap();
-        let policies = |level: u16| {
-            let mut facts = Facts::default();
-            facts.answers.entry(0).or_default().cluster.get_or_insert_default().feature_level = level;
-            let profiles = live(&spec, &facts).profiles;
-            ["high", "own", "medium"].map(|name| profiles[name].get("policy").cloned().unwrap_or_default())
-        };
-        assert_eq!(policies(10), ["adaptive", "pipelined", ""]);
-        assert_eq!(policies(11), ["", "adaptive", ""]);
-    }
-
-    #[test]
-    fn balancing_is_live_and_only_for_brokers_that_know_it() {
+    fn balancing_is_live() {
         let mut spec = small().spec;
         let before = static_settings(&spec, "id");
-        let at = |spec: &ChronikClusterSpec, level: u16| {
-            let mut facts = Facts::default();
-            facts.answers.entry(0).or_default().cluster.get_or_insert_default().feature_level = level;
-            live(spec, &facts)
-        };
-        assert!(!at(&spec, BALANCE_LEVEL).keeps(balance::MODE), "without the field, the default applies");
+        assert!(
+            !live(&spec, &Facts::default()).keeps(balance::MODE),
+            "without the field, the default applies"
+        );
         for (mode, value) in
             [(Balance::Disabled, "off"), (Balance::Advise, "advise"), (Balance::Auto, "auto")]
         {
             spec.balance = Some(mode);
-            assert_eq!(at(&spec, BALANCE_LEVEL).settings[balance::MODE], value);
+            assert_eq!(live(&spec, &Facts::default()).settings[balance::MODE], value);
             assert_eq!(static_settings(&spec, "id"), before);
-            for unknown in [at(&spec, BALANCE_LEVEL - 1), live(&spec, &Facts::default())] {
-                assert!(!unknown.settings.contains_key(balance::MODE) && unknown.keeps(balance::MODE));
-            }
+        }
+    }
+
+    #[test]
+    fn the_feature_level_is_held_once_all_brokers_know_the_setting() {
+        let mut spec = small().spec;
+        let at =
+            |spec: &ChronikClusterSpec, levels: &[u16]| live(spec, &brokers_supporting(FLOOR_LEVEL, levels));
+        assert!(!at(&spec, &[FEATURE_LEVEL; 2]).keeps(LEVEL_WAIT), "without the field, the default applies");
+
+        spec.hold_feature_level = true;
+        assert_eq!(at(&spec, &[FEATURE_LEVEL; 2]).settings[LEVEL_WAIT], "-1");
+        for waiting in [at(&spec, &[FEATURE_LEVEL, FLOOR_LEVEL]), at(&spec, &[])] {
+            assert!(!waiting.settings.contains_key(LEVEL_WAIT) && waiting.keeps(LEVEL_WAIT));
         }
     }
 

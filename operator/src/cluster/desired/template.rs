@@ -6,16 +6,12 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{Pod, PodSpec};
 use kube::ResourceExt;
-use serde_json::{Value, json};
+use serde_json::json;
 
-use super::placement::Change;
-use crate::cluster::names;
 use crate::cluster::names::{
-    ACCOUNT_HASH, CONTAINER, DEFAULT_CONTAINER, IMAGE, MIN_DOMAINS, Names, PEER_ADDRESS, PEER_PORT, PEER_TLS,
-    SPEC_HASH, TEMPLATE_VERSION,
+    ACCOUNT_HASH, CONTAINER, MIN_DOMAINS, PEER_ADDRESS, PEER_TLS, SPEC_HASH, TEMPLATE_VERSION,
 };
-use crate::cluster::observed::facts::{Facts, PodFacts, update_revision};
-use crate::cluster::quantity::same_quantities;
+use crate::cluster::observed::facts::PodFacts;
 use crate::crd::ChronikCluster;
 use crate::crd::cluster::Pool;
 
@@ -54,7 +50,7 @@ fn annotation<'a>(set: &'a StatefulSet, name: &str) -> Option<&'a String> {
 }
 
 /// Whether a pod differs from its StatefulSet only by what the operator adds, and can do its job as it is.
-pub fn is_kept(cluster: &ChronikCluster, set: &StatefulSet, pod: &Pod) -> bool {
+pub fn is_kept(set: &StatefulSet, pod: &Pod) -> bool {
     let found = PodFacts::of(pod);
     let can_stay = if is_same(set, pod, TEMPLATE_VERSION) {
         // That number only matters to the scheduler.
@@ -62,30 +58,23 @@ pub fn is_kept(cluster: &ChronikCluster, set: &StatefulSet, pod: &Pod) -> bool {
     } else {
         found.not_running.is_none()
     };
-    can_stay && has_same_spec(cluster, set, pod)
+    can_stay && has_same_spec(set, pod)
 }
 
 /// Whether a pod differs from its StatefulSet only by a `minDomains` that the template lacks for the sake of another broker.
-pub fn keeps_rack(cluster: &ChronikCluster, set: &StatefulSet, pod: &Pod) -> bool {
+pub fn keeps_rack(set: &StatefulSet, pod: &Pod) -> bool {
     pod.annotations().contains_key(MIN_DOMAINS)
         && annotation(set, MIN_DOMAINS).is_none()
-        && has_same_spec(cluster, set, pod)
+        && has_same_spec(set, pod)
 }
 
 fn is_same(set: &StatefulSet, pod: &Pod, name: &str) -> bool {
     pod.annotations().get(name) == annotation(set, name)
 }
 
-fn has_same_spec(cluster: &ChronikCluster, set: &StatefulSet, pod: &Pod) -> bool {
-    // Older operators did not write this hash.
-    let accounts = pod.annotations().get(ACCOUNT_HASH).zip(annotation(set, ACCOUNT_HASH));
-    let broker = pod.spec.iter().flat_map(|spec| &spec.containers).filter(|c| c.name == CONTAINER);
-    let accepts_peers =
-        broker.flat_map(|c| c.ports.iter().flatten()).any(|port| port.container_port == PEER_PORT);
-    [SPEC_HASH, RESTARTED_AT, PEER_TLS].iter().all(|name| is_same(set, pod, name))
-        && accounts.is_none_or(|(has, wanted)| has == wanted)
+fn has_same_spec(set: &StatefulSet, pod: &Pod) -> bool {
+    [SPEC_HASH, ACCOUNT_HASH, RESTARTED_AT, PEER_TLS].iter().all(|name| is_same(set, pod, name))
         && !has_other_peer_address(set, pod)
-        && (accepts_peers || names::brokers(cluster).len() == 1)
 }
 
 /// The address has the DNS domain of Kubernetes, which is no part of the spec.
@@ -98,111 +87,6 @@ fn has_other_peer_address(set: &StatefulSet, pod: &Pod) -> bool {
     address(pod.spec.as_ref()).zip(wanted).is_some_and(|(has, wanted)| has != wanted)
 }
 
-/// The annotations that pods of older operators lack. They must be written before the StatefulSets and the ServiceAccount change.
-pub fn missing_annotations(
-    cluster: &ChronikCluster,
-    names: &Names,
-    facts: &Facts,
-    sets: &[StatefulSet],
-) -> Vec<Change> {
-    let spec_hashes = missing_spec_hashes(cluster, names, facts, sets);
-    [spec_hashes, missing_account_hashes(cluster, facts), missing_names(facts, sets)].concat()
-}
-
-/// Pods that match the spec get the names of the image and of the default container from their template.
-fn missing_names(facts: &Facts, sets: &[StatefulSet]) -> Vec<Change> {
-    let changes = facts.pods.values().filter_map(|pod| {
-        let hash = pod.annotations().get(SPEC_HASH)?;
-        let set = sets.iter().find(|set| annotation(set, SPEC_HASH) == Some(hash))?;
-        let missing =
-            [IMAGE, DEFAULT_CONTAINER].into_iter().filter(|name| !pod.annotations().contains_key(*name));
-        let annotations = missing.filter_map(|name| Some((name, annotation(set, name)?.clone()))).collect();
-        Some(Change { pod: pod.name_any(), uid: pod.uid().unwrap_or_default(), annotations })
-    });
-    changes.filter(|change| !change.annotations.is_empty()).collect()
-}
-
-/// Pods are taken to have the annotations that the ServiceAccount has now. Those that others have set do not count.
-fn missing_account_hashes(cluster: &ChronikCluster, facts: &Facts) -> Vec<Change> {
-    let mut applied =
-        facts.service_account.as_ref().map(|live| live.annotations().clone()).unwrap_or_default();
-    applied.retain(|name, _| cluster.spec.service_account_annotations.contains_key(name));
-    let pods = facts.pods.values().filter(|pod| !pod.annotations().contains_key(ACCOUNT_HASH));
-    let changes = pods.map(|pod| Change {
-        pod: pod.name_any(),
-        uid: pod.uid().unwrap_or_default(),
-        annotations: BTreeMap::from([(ACCOUNT_HASH, account_hash(&applied))]),
-    });
-    changes.collect()
-}
-
-/// Pods get the hash of the spec if they match it.
-fn missing_spec_hashes(
-    cluster: &ChronikCluster,
-    names: &Names,
-    facts: &Facts,
-    sets: &[StatefulSet],
-) -> Vec<Change> {
-    let changes = cluster.spec.pools.iter().zip(sets).filter_map(|(pool, wanted)| {
-        let live = facts
-            .stateful_sets
-            .get(&wanted.name_any())
-            .filter(|live| annotation(live, SPEC_HASH).is_none())?;
-        // Operators that wrote no hash supported only one broker.
-        let pod = facts
-            .pods
-            .get(&names.pod(&pool.name, pool.first_broker_id))
-            .filter(|pod| !pod.annotations().contains_key(SPEC_HASH))?;
-        let pod = PodFacts::of(pod);
-        let is_current = pod.revision.as_deref() == update_revision(live)
-            && pool.pod_template.is_none()
-            && cluster.spec.log_level.is_none()
-            && has_same_choices(live, wanted);
-        let annotations = BTreeMap::from([(SPEC_HASH, annotation(wanted, SPEC_HASH)?.clone())]);
-        is_current.then_some(Change { pod: pod.name, uid: pod.uid, annotations })
-    });
-    changes.collect()
-}
-
-/// Compares the fields of two templates that come from the spec.
-fn has_same_choices(live: &StatefulSet, wanted: &StatefulSet) -> bool {
-    const OF_POD: [&str; 8] = [
-        "affinity",
-        "imagePullSecrets",
-        "nodeSelector",
-        "priorityClassName",
-        "securityContext",
-        "terminationGracePeriodSeconds",
-        "tolerations",
-        "topologySpreadConstraints",
-    ];
-
-    let [live, wanted]: [Value; 2] = [live, wanted].map(|set| {
-        let mut template = set.spec.clone().unwrap_or_default().template;
-        let annotations = template.metadata.get_or_insert_default().annotations.get_or_insert_default();
-        annotations.retain(|name, _| {
-            ![SPEC_HASH, ACCOUNT_HASH, TEMPLATE_VERSION, RESTARTED_AT, IMAGE, DEFAULT_CONTAINER]
-                .contains(&name.as_str())
-        });
-        json!(template)
-    });
-
-    let has = &live["spec"]["containers"][0];
-    let wants = &wanted["spec"]["containers"][0];
-    let same_resources = |kind: &str| {
-        let has = &has["resources"][kind];
-        let wants = &wants["resources"][kind];
-        same_quantities(has, wants) && same_quantities(wants, has)
-    };
-
-    live["metadata"] == wanted["metadata"]
-        && OF_POD.iter().all(|field| live["spec"][field] == wanted["spec"][field])
-        && has["image"] == wants["image"]
-        && (wants["imagePullPolicy"].is_null() || has["imagePullPolicy"] == wants["imagePullPolicy"])
-        && same_resources("requests")
-        && same_resources("limits")
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -210,47 +94,26 @@ mod tests {
     use crate::cluster::observed::facts::testing::{container, pod};
     use crate::cluster::observed::racks::testing::spread_over;
 
-    /// Whether the pod that the first release made for `large` is kept with this spec.
+    /// Whether the pod that the previous release made for `large` is kept with this spec.
     fn is_kept_with(change: impl Fn(&mut ChronikCluster)) -> bool {
         let released = include_str!("../../../tests/released/large-stateful-sets.yaml");
-        let mut live = serde_yaml::from_str::<Vec<StatefulSet>>(released).unwrap().remove(0);
-        live.status.get_or_insert_default().update_revision = Some("r1".into());
-        let mut pod = pod(container(json!({"running": {}})));
-        let facts = Facts {
-            pods: [("demo-nvme-10".into(), pod.clone())].into(),
-            stateful_sets: [("demo-nvme".into(), live)].into(),
-            ..Facts::default()
-        };
+        let live = serde_yaml::from_str::<Vec<StatefulSet>>(released).unwrap().remove(0);
+        let template = live.spec.unwrap().template;
+        let status = pod(container(json!({"running": {}}))).status;
+        let pod = Pod { metadata: template.metadata.unwrap(), spec: template.spec, status };
+
         let mut cluster = large();
         change(&mut cluster);
-        let sets = objects_of(&cluster).stateful_sets;
-        for change in missing_annotations(&cluster, &Names::of(&cluster, "cluster.local"), &facts, &sets) {
-            annotate(&mut pod, change);
-        }
-        is_kept(&cluster, &sets[0], &pod)
-    }
-
-    fn annotate(pod: &mut Pod, change: Change) {
-        pod.annotations_mut().extend(change.annotations.into_iter().map(|(name, is)| (name.to_string(), is)));
+        has_same_spec(&objects_of(&cluster).stateful_sets[0], &pod)
     }
 
     #[test]
     fn the_image_of_a_pod_is_the_one_that_the_operator_has_asked_for() {
         let set = objects_of(&small()).stateful_sets.remove(0);
-        let template = set.spec.clone().unwrap().template;
+        let template = set.spec.unwrap().template;
         let mut pod = Pod { metadata: template.metadata.unwrap(), spec: template.spec, status: None };
         let asked = pod.spec.as_mut().unwrap().containers[0].image.replace("mirror.example/rewritten".into());
         assert_eq!(PodFacts::of(&pod).image, asked);
-
-        // As an older operator has made it.
-        let complete = pod.clone();
-        pod.annotations_mut().retain(|name, _| name != IMAGE && name != DEFAULT_CONTAINER);
-        let facts = Facts { pods: [(pod.name_any(), pod.clone())].into(), ..Facts::default() };
-        for change in missing_names(&facts, &[set]) {
-            annotate(&mut pod, change);
-        }
-        assert_eq!(pod, complete);
-        assert_eq!(pod.annotations()[DEFAULT_CONTAINER], CONTAINER);
     }
 
     #[test]
@@ -259,9 +122,9 @@ mod tests {
         let template = set(&["a", "a", "a"]).spec.unwrap().template;
         let mut pod = Pod { metadata: template.metadata.unwrap(), spec: template.spec, status: None };
         let zones = ["a", "b", "c"];
-        assert!(!is_kept(&spread_over(&zones), &set(&zones), &pod), "a pod without a node needs the number");
+        assert!(!is_kept(&set(&zones), &pod), "a pod without a node needs the number");
         pod.spec.as_mut().unwrap().node_name = Some("n1".into());
-        assert!(is_kept(&spread_over(&zones), &set(&zones), &pod));
+        assert!(is_kept(&set(&zones), &pod));
     }
 
     fn with_role(role: Option<&str>) -> ChronikCluster {
@@ -283,37 +146,6 @@ mod tests {
         assert!(none != a && a != b);
     }
 
-    /// The role is that in the spec: when an older operator made the pod, when this one first sees it, and afterwards.
-    fn is_kept_with_roles([before, at_upgrade, afterwards]: [Option<&str>; 3]) -> bool {
-        let mut pod = pod(container(json!({"running": {}})));
-        pod.annotations_mut().insert(TEMPLATE_VERSION.into(), "3".into());
-        pod.annotations_mut()
-            .insert(SPEC_HASH.into(), annotation(&set_with(before), SPEC_HASH).unwrap().clone());
-        assert!(is_kept(&with_role(before), &set_with(before), &pod), "the hash has not been read back yet");
-        let mut account = objects_of(&with_role(before)).service_account;
-        account.annotations_mut().insert("of-the-platform".into(), "1".into());
-        let mut facts = Facts { service_account: Some(account), ..Facts::default() };
-        for role in [at_upgrade, afterwards] {
-            facts.pods.insert(pod.name_any(), pod.clone());
-            for change in missing_account_hashes(&with_role(role), &facts) {
-                annotate(&mut pod, change);
-            }
-            facts.service_account = Some(objects_of(&with_role(role)).service_account);
-        }
-        is_kept(&with_role(afterwards), &set_with(afterwards), &pod)
-    }
-
-    #[test]
-    fn pods_of_an_older_operator_restart_only_if_the_service_account_changes() {
-        let (a, b) = (Some("a"), Some("b"));
-        for unchanged in [[None; 3], [a; 3]] {
-            assert!(is_kept_with_roles(unchanged), "{unchanged:?}");
-        }
-        for changed in [[None, None, a], [a, a, b], [a, a, None], [None, a, a], [a, b, b]] {
-            assert!(!is_kept_with_roles(changed), "{changed:?}");
-        }
-    }
-
     #[test]
     fn a_new_operator_restarts_only_for_changes_of_the_user() {
         assert!(is_kept_with(|_| ()));
@@ -323,9 +155,7 @@ mod tests {
         assert!(!is_kept_with(|cluster| cluster.spec.log_level = Some("debug".into())));
         assert!(!is_kept_with(|cluster| cluster.spec.pools[0].resources = None));
         assert!(!is_kept_with(|cluster| cluster.spec.pools[0].pod_labels.clear()));
-        assert!(
-            !is_kept_with(|cluster| cluster.spec.pools[0].replicas = 3),
-            "it has no port for other brokers"
-        );
+        assert!(is_kept_with(|cluster| cluster.spec.pools[0].replicas += 1));
+        assert!(is_kept_with(|cluster| cluster.spec.hold_feature_level = true));
     }
 }

@@ -65,14 +65,14 @@ pub trait Brokers {
     async fn lease(&self, at: &Endpoint) -> Result<DisruptionLease, AdminError>;
     async fn check_config(&self, at: &Endpoint, yaml: &str) -> Result<ConfigCheck, AdminError>;
     async fn topics_in_tier(&self, at: &Endpoint) -> Result<Vec<String>, AdminError>;
-    async fn balance(&self, at: &Endpoint) -> Result<Option<BalancePlan>, AdminError>;
+    async fn balance(&self, at: &Endpoint) -> Result<BalancePlan, AdminError>;
     async fn has_stalled_moves(&self, at: &Endpoint) -> Result<bool, AdminError>;
 
     /// The cluster-wide defaults of the brokers' settings.
     async fn defaults(&self, at: &Servers) -> Result<Vec<ConfigEntry>, KafkaError>;
     async fn widest_topic(&self, at: &Servers) -> Result<Option<(String, usize)>, KafkaError>;
     async fn moving(&self, at: &Servers) -> Result<(usize, u64), KafkaError>;
-    async fn plan_spread(&self, at: &Servers, factors: &[(&str, usize)]) -> Result<Vec<Move>, KafkaError>;
+    async fn topics_with_unclean_elections(&self, at: &Servers) -> Result<Vec<String>, KafkaError>;
     async fn plan_growth(&self, at: &Servers, factors: &[(&str, usize)]) -> Result<Vec<Move>, KafkaError>;
     /// The bytes that a broker has yet to copy. `None` if that cannot be found out quickly.
     async fn left_to_catch_up(&self, at: &Servers, broker: i32) -> Option<u64>;
@@ -156,7 +156,7 @@ impl Brokers for Network {
         Ok(self.admin(at).tier().await?.topics_with_records())
     }
 
-    async fn balance(&self, at: &Endpoint) -> Result<Option<BalancePlan>, AdminError> {
+    async fn balance(&self, at: &Endpoint) -> Result<BalancePlan, AdminError> {
         self.admin(at).balance().await
     }
 
@@ -176,8 +176,8 @@ impl Brokers for Network {
         self.kafka(at).await?.moving().await
     }
 
-    async fn plan_spread(&self, at: &Servers, factors: &[(&str, usize)]) -> Result<Vec<Move>, KafkaError> {
-        self.kafka(at).await?.plan_spread(factors).await
+    async fn topics_with_unclean_elections(&self, at: &Servers) -> Result<Vec<String>, KafkaError> {
+        self.kafka(at).await?.topics_with_unclean_elections().await
     }
 
     async fn plan_growth(&self, at: &Servers, factors: &[(&str, usize)]) -> Result<Vec<Move>, KafkaError> {

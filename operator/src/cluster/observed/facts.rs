@@ -135,14 +135,12 @@ impl Facts {
     pub fn faults(&self, id: i32) -> Vec<Fault> {
         let Some(member) = self.member(id) else { return Vec::new() };
         let answer = self.answers.get(&id).and_then(|answers| answers.cluster.as_ref());
-        let condition = answer.and_then(|answer| answer.condition).unwrap_or(Condition {
+        let recorded = Condition {
             impairment: member.impairment.as_deref().and_then(Impairment::from_name),
             is_drained: member.draining,
-            fenced_partitions: answer
-                .and_then(|answer| answer.partitions.fenced.try_into().ok())
-                .unwrap_or(0),
             ..Condition::default()
-        });
+        };
+        let condition = answer.map_or(recorded, |answer| answer.condition);
         BrokerFacts { id, is_down: member.fenced, has_answered: self.responds(id), condition }.faults()
     }
 

@@ -7,8 +7,7 @@ use kube::ResourceExt;
 
 use super::facts::{Facts, PodFacts};
 use crate::cluster::names::{
-    self, CLUSTER_LABEL, COPYING, DISCARD_SET_ASIDE, DISK_UUID, LOST_WITH, Names, REPLACED_WITH, SET_ASIDE,
-    STOPPED_POD,
+    self, CLUSTER_LABEL, COPYING, DISCARD_SET_ASIDE, DISK_UUID, Names, REPLACED_WITH, SET_ASIDE, STOPPED_POD,
 };
 use crate::crd::ChronikCluster;
 use crate::crd::cluster::Pool;
@@ -35,7 +34,6 @@ pub fn ended<'a>(cluster: &ChronikCluster, names: &Names, facts: &'a Facts) -> V
             (COPYING, matches!(post_restart, Some(Ok(answer)) if answer.caught_up)),
             (STOPPED_POD, has_node),
             (REPLACED_WITH, !is_half_replaced(names, facts, pool, broker)),
-            (LOST_WITH, true),
         ];
 
         for claim in
@@ -58,7 +56,7 @@ pub fn unrecorded_set_aside<'a>(
     facts: &'a Facts,
 ) -> Vec<(&'a PersistentVolumeClaim, Option<String>)> {
     let unrecorded = names::brokers(cluster).into_iter().filter_map(|(broker, pool)| {
-        let files = facts.answers.get(&broker)?.cluster.as_ref()?.condition?.set_aside_files;
+        let files = facts.answers.get(&broker)?.cluster.as_ref()?.condition.set_aside_files;
         let claim = facts.claims.get(&names.data_claim(&pool.name, broker))?;
         let mark = (files > 0).then(|| files.to_string());
         (claim.annotations().get(SET_ASIDE) != mark.as_ref()).then_some((claim, mark))
@@ -111,7 +109,7 @@ pub fn awaits_new_disk(
         claim.labels().contains_key(CLUSTER_LABEL) && !claim.annotations().contains_key(DISK_UUID)
     };
     let is_needed = match facts.view() {
-        Some(_) => facts.member(broker).is_some_and(|member| member.voter || member.replicas > Some(0)),
+        Some(_) => facts.member(broker).is_some_and(|member| member.voter || member.replicas > 0),
         None => {
             let mut known = cluster.status.iter().flat_map(|status| &status.brokers);
             known.any(|known| known.id == broker && known.partitions > Some(0))
@@ -200,11 +198,6 @@ mod tests {
         assert_eq!(judge(json!({REPLACED_WITH: "d,w"}), "w", false), (false, vec![REPLACED_WITH]));
         assert_eq!(judge(json!({REPLACED_WITH: "d,w"}), "new", false), (true, vec![]));
         assert_eq!(judge(json!({REPLACED_WITH: "original,w"}), "new", false), (false, vec![REPLACED_WITH]));
-    }
-
-    #[test]
-    fn the_mark_of_an_older_operator_justifies_nothing() {
-        assert_eq!(judge(json!({LOST_WITH: "d,w"}), "new", false), (false, vec![LOST_WITH]));
     }
 
     #[test]

@@ -91,9 +91,5 @@ async fn pre_restart(
     // Nothing depends on a broker that is not registered.
     let with: Vec<i32> =
         brokers.iter().copied().filter(|id| *id != asked && facts.member(*id).is_some()).collect();
-    Some(match api.pre_restart(&endpoint, asked, &with).await {
-        Ok(answer) if answer.with == with => Ok(answer),
-        Ok(_) => Err(format!("the version of broker {asked} cannot check several brokers at once")),
-        Err(e) => Err(e.to_string()),
-    })
+    Some(api.pre_restart(&endpoint, asked, &with).await.map_err(|e| e.to_string()))
 }

@@ -60,19 +60,15 @@ pub fn judge(snapshot: &Snapshot, of_secrets: Option<&Blocker>) -> Result<Admiss
 
 /// The first reason against the spec that does not concern the cluster id.
 fn blocker(snapshot: &Snapshot, of_secrets: Option<&Blocker>) -> Option<Blocker> {
-    let Snapshot { cluster, names, members, facts, .. } = snapshot;
+    let Snapshot { cluster, names, facts, .. } = snapshot;
     let of = |reason, causes: Vec<String>| {
         (!causes.is_empty()).then(|| Blocker { reason, message: causes.join("; ") })
     };
-    let image_too_old = || validate::image_too_old(cluster, names, facts, snapshot.image());
 
     of(VOLUME_CONFLICT, facts.claim_conflicts.values().cloned().collect())
         .or_else(|| of("InvalidConfig", spec_problems(snapshot)))
         .or_else(|| of_secrets.cloned())
         .or_else(|| guard::blocker(cluster, &guard::store_at_stake(cluster, names, facts)?, facts))
-        .or_else(|| {
-            of("ImageTooOld", image_too_old().filter(|_| members.wanted.len() > 1).into_iter().collect())
-        })
 }
 
 fn spec_problems(Snapshot { cluster, members, facts, .. }: &Snapshot) -> Vec<String> {

@@ -92,7 +92,7 @@ async fn check_config(brokers: &impl Brokers, snapshot: &Snapshot, objects: &Obj
         // A broker that is still starting cannot answer, and must not prevent a corrected configuration from reaching
         // the others.
         let is_behind = !found.ready && snapshot.has_ready_broker();
-        if found.image.as_deref() != Some(snapshot.image()) || found.terminating || is_behind {
+        if found.image != Some(snapshot.image()) || found.terminating || is_behind {
             continue;
         }
 

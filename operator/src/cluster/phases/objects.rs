@@ -28,7 +28,7 @@ pub fn build(snapshot: &Snapshot) -> Result<Objects, serde_yaml::Error> {
         cluster: &tier::restore::as_founded(cluster, names, facts),
         names,
         cluster_id: snapshot.cluster_id().unwrap_or_default(),
-        image: snapshot.image(),
+        image: &snapshot.image(),
         pools_held_by_racks: displacement::pools_held_by_racks(cluster, names, facts),
         listens_on_ipv6: ip_families::listens_on_ipv6(&cluster.spec, options, facts),
         peer_tls: PeerTls::wanted(cluster, facts),

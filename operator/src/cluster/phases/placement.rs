@@ -5,9 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::core::v1::Pod;
 
-use crate::cluster::build::Objects;
 use crate::cluster::desired::placement::{self, Change};
-use crate::cluster::desired::template;
 use crate::cluster::interface::Target;
 use crate::cluster::names;
 use crate::cluster::snapshot::Snapshot;
@@ -35,12 +33,6 @@ pub fn writes(snapshot: &Snapshot, behind: &BTreeSet<String>) -> (Vec<Write>, BT
         }
     }
     (annotate(changes), unplaced)
-}
-
-/// Pods of older operators lack some hash annotations, which must be written before the StatefulSets change.
-pub fn missing_annotations(snapshot: &Snapshot, objects: &Objects) -> Vec<Write> {
-    let Snapshot { cluster, names, facts, .. } = snapshot;
-    annotate(template::missing_annotations(cluster, names, facts, &objects.stateful_sets))
 }
 
 fn annotate(changes: Vec<Change>) -> Vec<Write> {

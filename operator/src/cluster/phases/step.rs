@@ -167,9 +167,7 @@ fn call_to_brokers(
     let change = match action {
         Action::Begin(what) | Action::Undo(what) => {
             let Lease::Ours(lease) = *lease else {
-                return Err(waiting(
-                    "the feature level is too low for a drain or decommission; it is raised when all brokers are ready",
-                ));
+                return Err(waiting("a drain or a decommission needs the disruption lease"));
             };
             let begin = matches!(action, Action::Begin(_));
             return Ok(Some(Write::Maintain {

@@ -38,7 +38,7 @@ pub fn describe(
     for (id, pool) in names::brokers(cluster) {
         let wanted = revision(snapshot, pool, id).map(|revision| Wanted {
             revision,
-            image: snapshot.image().to_string(),
+            image: snapshot.image(),
             config_hash: config_hash.to_string(),
         });
         let mut broker = Broker { wanted, refused: refused.get(&id).cloned(), ..broker(snapshot, pool, id) };
@@ -58,10 +58,7 @@ pub fn describe(
 fn revision(snapshot: &Snapshot, pool: &Pool, id: i32) -> Option<String> {
     let set = snapshot.facts.stateful_sets.get(&snapshot.names.stateful_set(&pool.name))?;
     let has_no_volume = || displacement::bound_volumes(&snapshot.next_pod(pool, id)).is_empty();
-    let is_kept = |pod| {
-        template::is_kept(&snapshot.cluster, set, pod)
-            || (template::keeps_rack(&snapshot.cluster, set, pod) && has_no_volume())
-    };
+    let is_kept = |pod| template::is_kept(set, pod) || (template::keeps_rack(set, pod) && has_no_volume());
     match snapshot.facts.pods.get(&snapshot.names.pod(&pool.name, id)) {
         Some(pod) if is_kept(pod) => PodFacts::of(pod).revision,
         _ => update_revision(set).map(str::to_string),

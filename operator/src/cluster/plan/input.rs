@@ -191,7 +191,7 @@ pub struct LostDisk {
 /// The disruption lease of the metadata quorum.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Lease {
-    /// The cluster has one broker, or its feature level has no lease.
+    /// The cluster has one broker.
     #[default]
     NotNeeded,
     Free,
@@ -202,12 +202,21 @@ pub enum Lease {
     Unknown(String),
 }
 
+/// A cluster whose feature level has to be raised before its brokers can be upgraded.
+#[derive(Clone, Debug, PartialEq)]
+pub struct BelowFloor {
+    /// Whether the brokers keep their image because of that.
+    pub keeps_image: bool,
+    /// What a person has to resolve before the level is raised. An error if that could not be found out.
+    pub obstacle: Result<Option<String>, String>,
+}
+
 /// How far the partitions are from being evenly spread.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Spread {
-    /// The moves by counts that have not begun. If the brokers plan, only those that add replicas to internal topics.
+    /// The moves that add replicas to internal topics, and have not begun.
     pub moves: Vec<Move>,
-    /// The brokers' own plan, by bytes and traffic. `None` while all moves make progress, and for older clusters.
+    /// The brokers' own plan, by bytes and traffic. `None` while all moves make progress.
     pub plan: Answer<BalancePlan>,
     /// The number of partitions that are moving, and the bytes that they still have to replicate.
     pub moving: u64,
@@ -253,8 +262,10 @@ pub struct Input<'a> {
     pub windows: &'a [Window],
     pub on_node_lost: &'a OnNodeLost,
     pub lease: Lease,
-    /// `None` if no broker responds: then it is not known either which brokers are registered.
-    pub feature_level: Option<u16>,
+    /// Whether some broker describes the cluster. Otherwise, it is not known which brokers are registered.
+    pub has_view: bool,
+    /// `None` unless the cluster has several brokers, and is below the floor of feature levels.
+    pub floor: Option<BelowFloor>,
     /// Whether a majority of the voters responds. Otherwise, what a broker says about the cluster may be out of date.
     pub has_quorum: bool,
     /// How many partitions have fewer than `min.insync.replicas` in sync.

@@ -8,6 +8,7 @@
 mod brokers;
 mod disk;
 mod eviction;
+mod floor;
 mod input;
 mod roll;
 mod scale;
@@ -22,7 +23,9 @@ mod tests;
 pub use brokers::describe;
 use chronik_client::Move;
 pub use eviction::{disruptable, protects_unready, released_pods, why_disks_stay, why_not_stop};
-pub use input::{Broker, Claim, ConfigVerdict, Input, Lease, Loss, LostDisk, Space, Spread, Wanted};
+pub use input::{
+    BelowFloor, Broker, Claim, ConfigVerdict, Input, Lease, Loss, LostDisk, Space, Spread, Wanted,
+};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 pub use roll::Delete;
 pub use waiting::list_partitions;
@@ -114,7 +117,7 @@ impl Action {
             }
             Action::RaiseFeatureLevel(level) => (
                 "FeatureLevelRaised",
-                format!("raising the feature level to {level}, which is needed to reassign replicas"),
+                format!("raising the feature level to {level}, which this release needs"),
             ),
             Action::Rebalance(moves) | Action::FollowPlan { moves, .. } => (
                 "Rebalancing",
@@ -156,9 +159,10 @@ impl Decision {
         match self {
             Decision::Nothing | Decision::Wait(_) => false,
             Decision::Delete(delete) => !delete.forced && delete.cause != Cause::Broken,
-            Decision::Act(action, _) => {
-                !matches!(action, Action::AcquireLease | Action::FinishJoining { .. })
-            }
+            Decision::Act(action, _) => !matches!(
+                action,
+                Action::AcquireLease | Action::FinishJoining { .. } | Action::RaiseFeatureLevel(_)
+            ),
         }
     }
 
@@ -214,7 +218,7 @@ fn candidates(input: &Input<'_>) -> Vec<Decision> {
     let mut candidates = vec![scale::evict_joining(input), roll::undrain(input, &roll)];
     let is_roll_blocked = roll.operation().is_some_and(Operation::is_blocked);
     candidates.extend(disk::decide(input));
-    candidates.extend([scale::feature_level(input), scale::down(input), roll, voters::decide(input), up]);
+    candidates.extend([scale::down(input), roll, voters::decide(input), up, floor::decide(input)]);
     if !is_roll_blocked {
         candidates.push(roll::blocked(input));
     }

@@ -11,7 +11,6 @@
 mod share;
 mod space;
 
-use chronik_logic_data::feature_level::MAINTENANCE_LEVEL;
 use k8s_openapi::jiff::SignedDuration;
 
 use super::waiting::{objections, pending, unsettled};
@@ -23,21 +22,6 @@ use crate::restart_cause::Cause;
 
 /// If an evicted pod gets the node back, the next attempt waits this long.
 const EVICT_AFTER: SignedDuration = SignedDuration::from_mins(1);
-
-/// A cluster that an older version has created needs a higher feature level once it has several brokers.
-pub fn feature_level(input: &Input<'_>) -> Decision {
-    let members: Vec<&Broker> = input.brokers.iter().filter(|b| b.member.is_some()).collect();
-    let is_too_low = input.feature_level.is_some_and(|level| level < MAINTENANCE_LEVEL);
-    match members[..] {
-        [_, .., last] if is_too_low && members.iter().all(|b| b.is_ready()) => input.act(
-            OperationKind::ScaleUp,
-            last.id,
-            Step::Starting,
-            Action::RaiseFeatureLevel(MAINTENANCE_LEVEL),
-        ),
-        _ => Decision::Nothing,
-    }
-}
 
 pub fn up(input: &Input<'_>) -> Decision {
     let is_founded = input.brokers.iter().any(|b| !b.joining);
@@ -91,8 +75,7 @@ pub fn down(input: &Input<'_>) -> Decision {
                    If it cannot start, delete the cluster and its claims, and apply it again";
         return input.wait(OperationKind::ScaleDown, last.id, Step::Blocked, vec![why.to_string()]);
     }
-    // The feature level is unknown if no broker responds. Then it is not known either which brokers are registered.
-    if input.feature_level.is_none() {
+    if !input.has_view {
         return input.wait(
             OperationKind::ScaleDown,
             last.id,

@@ -212,7 +212,7 @@ fn broker(input: &Input<'_>, pool: &Pool, id: i32) -> BrokerStatus {
         id,
         rack: member.map_or(last.and_then(|last| last.rack.clone()), |member| member.rack.clone()),
         quorum: quorum.map(str::to_string),
-        partitions: member.map_or(last.and_then(|last| last.partitions), |member| member.replicas),
+        partitions: member.map_or(last.and_then(|last| last.partitions), |member| Some(member.replicas)),
         // The time at which the loss was first noticed is carried over from the previous status.
         node_lost_at: lost.map(|_| nodes::lost_since(input.cluster, id).unwrap_or_else(|| input.now.clone())),
         pod: pod_name,
@@ -297,13 +297,7 @@ fn degraded(problems: &[Problem]) -> (bool, Why) {
 
 /// The condition ConfigApplied: whether the brokers have the live settings of the spec.
 fn config_applied(input: &Input<'_>) -> (bool, Why) {
-    let awaits_level = super::desired::settings::awaits_level(&input.cluster.spec, input.facts);
     match input.live {
-        live::Outcome::Applied { .. } if awaits_level => {
-            let why =
-                "balance is applied when the brokers are upgraded and `chronik cluster upgrade` has run";
-            (false, ("FeatureLevelTooLow", why.to_string()))
-        }
         live::Outcome::Applied { .. } if tier::awaits_store(&input.cluster.spec, input.facts) => (
             false,
             ("Rolling", "allTopics is applied when all brokers have restarted with the tier".to_string()),

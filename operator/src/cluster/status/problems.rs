@@ -67,11 +67,10 @@ fn blocked_reason(input: &Input<'_>, operation: &Operation) -> &'static str {
 }
 
 /// The reasons of the [`Blocker`]s that last until a user does something.
-pub const LASTING_BLOCKERS: [&str; 7] = [
+pub const LASTING_BLOCKERS: [&str; 6] = [
     "InvalidConfig",
     "StorageClassMissing",
     "ClusterIdUnknown",
-    "ImageTooOld",
     "SecretUnusable",
     VOLUME_CONFLICT,
     guard::IN_USE,

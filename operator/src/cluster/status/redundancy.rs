@@ -3,8 +3,6 @@
 //!
 //! Faults of the placement come first, since they last. Then come the brokers and replicas that are down now.
 
-use chronik_logic_data::feature_level::BALANCE_LEVEL;
-
 use super::problems::describe_node;
 use super::{Input, Why};
 use crate::broker::admin::{Cluster, ClusterBroker};
@@ -23,7 +21,7 @@ pub fn condition(input: &Input<'_>) -> Option<(bool, Why)> {
         return conditions::is_true(conditions, "Redundant").then_some((false, why));
     };
 
-    if let Some(why) = risk_of_one_broker(cluster, cluster.topics_at_risk.as_ref()?) {
+    if let Some(why) = risk_of_one_broker(cluster, &cluster.topics_at_risk) {
         return Some((false, why));
     }
 
@@ -110,7 +108,7 @@ fn risk_from_brokers(facts: &Facts, cluster: &Cluster) -> Option<Why> {
     }
 
     // Until it is fenced, its replicas still count as in sync.
-    let is_silent = |b: &&ClusterBroker| !b.fenced && is_down(facts, b) && b.replicas != Some(0);
+    let is_silent = |b: &&ClusterBroker| !b.fenced && is_down(facts, b) && b.replicas > 0;
     let silent = cluster.brokers.iter().find(is_silent)?;
     Some((BROKER_DOWN, format!("broker {} has replicas, and does not respond to the operator", silent.id)))
 }
@@ -184,13 +182,9 @@ fn lasting_blockers(cluster: &Cluster, node: &SharedNode) -> Option<Vec<String>>
 fn why_unknown(cluster: &Cluster, node: &SharedNode) -> Option<String> {
     let is_unaware = |b: &&ClusterBroker| b.node.is_none() && b.rack.as_ref() != Some(&node.name);
     let unaware = cluster.brokers.iter().filter(|b| node.brokers.contains(&b.id)).find(is_unaware)?;
-    let (cause, remedy) = if cluster.feature_level < BALANCE_LEVEL {
-        (
-            format!("brokers know their nodes only from feature level {BALANCE_LEVEL} on"),
-            "run `chronik cluster upgrade`, and restart the brokers",
-        )
-    } else {
-        (format!("broker {} has not registered its node", unaware.id), "restart the brokers")
-    };
-    Some(format!("{}, but {cause}, so replicas and votes are not kept apart: {remedy}", describe_node(node)))
+    Some(format!(
+        "{}, but broker {} has not registered its node, so replicas and votes are not kept apart: restart the brokers",
+        describe_node(node),
+        unaware.id
+    ))
 }

@@ -373,7 +373,7 @@ fn fenced_brokers_and_lost_records_are_reported() {
     let mut scenario = healthy();
     let cluster = scenario.facts.answers.get_mut(&0).unwrap().cluster.as_mut().unwrap();
     cluster.brokers[0].fenced = true;
-    cluster.partitions.fenced = 2;
+    cluster.condition.fenced_partitions = 2;
     let status = scenario.status();
     assert_eq!(reason(&status, "Available"), ("False", "Fenced"));
     assert_eq!(reason(&status, "Degraded"), ("True", "RecordsLost"));
@@ -514,7 +514,7 @@ fn what_would_not_survive_the_loss_of_a_broker_is_named() {
         let cluster = scenario.facts.answers.get_mut(&0).unwrap().cluster.as_mut().unwrap();
         cluster.brokers[0].voter = true;
         cluster.brokers = vec![cluster.brokers[0].clone(); brokers];
-        cluster.topics_at_risk = Some(topics.iter().map(ToString::to_string).collect());
+        cluster.topics_at_risk = topics.iter().map(ToString::to_string).collect();
         let status = scenario.status();
         let (is, reason, message) = condition(&status, "Redundant");
         format!("{is} {reason}: {message}")
@@ -538,8 +538,7 @@ fn sharing_a_node(nodes: &[&str], blocking: &[&str]) -> Scenario {
         scenario.facts.pods.insert(format!("demo-main-{id}"), pod);
         brokers.push(ClusterBroker { id, node, voter: index + 3 >= nodes.len(), ..ClusterBroker::default() });
     }
-    let view =
-        admin::Cluster { brokers, topics_at_risk: Some(vec![]), feature_level: 11, ..Default::default() };
+    let view = admin::Cluster { brokers, ..Default::default() };
     answers.cluster = None;
     scenario.facts.answers = (0..nodes.len() as i32).map(|id| (id, answers.clone())).collect();
     scenario.facts.answers.get_mut(&1).unwrap().cluster = Some(view);
@@ -571,8 +570,6 @@ fn what_would_not_survive_the_loss_of_a_node_is_named() {
     assert_eq!(found, "False ReplicasOutOfSync: another loss would stop partitions (orders-0)");
     let found = redundant(&three, &[], |view| view.brokers[1].node = None);
     assert!(found.starts_with("False NodesUnknown") && found.contains("broker 1 has not"), "{found}");
-    let found = redundant(&three, &[], |view| (view.feature_level, view.brokers[0].node) = (10, None));
-    assert!(found.contains("chronik cluster upgrade"), "{found}");
 }
 
 #[test]
@@ -663,16 +660,6 @@ fn a_cluster_is_available_while_the_others_can_do_without_a_broker() {
 }
 
 #[test]
-fn balancing_that_waits_for_the_feature_level_is_reported() {
-    let mut scenario = healthy();
-    scenario.cluster.spec.balance = Some(crate::crd::cluster::Balance::Auto);
-    for (level, expected) in [(10, ("False", "FeatureLevelTooLow")), (11, ("True", "Applied"))] {
-        scenario.facts.answers.get_mut(&0).unwrap().cluster.as_mut().unwrap().feature_level = level;
-        assert_eq!(reason(&scenario.status(), "ConfigApplied"), expected);
-    }
-}
-
-#[test]
 fn a_blocked_operation_needs_a_person_and_a_scheduled_one_does_not() {
     let status = |kind, step| {
         let operation = Operation { kind, step, ..Operation::default() };
@@ -739,19 +726,12 @@ fn the_votes_of_replaced_disks_count_for_the_size_of_the_quorum() {
 
 #[test]
 fn a_cluster_with_a_broker_down_is_not_redundant() {
-    let with = |responding: &[i32]| {
-        let mut scenario = three(responding);
-        for view in scenario.facts.answers.values_mut().filter_map(|answers| answers.cluster.as_mut()) {
-            view.topics_at_risk = Some(vec![]);
-        }
-        scenario
-    };
-    let before = with(&[0, 1, 2]).status();
+    let before = three(&[0, 1, 2]).status();
     assert_eq!(reason(&before, "Redundant"), ("True", "Redundant"));
     let why = "broker 2 is down, and only 2 of 3 voters run";
-    assert_eq!(condition(&with(&[0, 1]).status(), "Redundant"), ("False", "BrokerDown", why));
+    assert_eq!(condition(&three(&[0, 1]).status(), "Redundant"), ("False", "BrokerDown", why));
 
-    let mut all_down = with(&[]);
+    let mut all_down = three(&[]);
     all_down.cluster.status = Some(before);
     assert_eq!(reason(&all_down.status(), "Redundant"), ("False", "BrokerDown"));
 }
@@ -820,7 +800,6 @@ fn without_a_quorum_neither_a_controller_nor_partitions_are_reported() {
 #[test]
 fn an_ignored_restore_needs_action() {
     let mut scenario = Scenario { cluster: tiered(json!({"restoreFrom": "old"})), ..healthy() };
-    scenario.facts.answers.get_mut(&0).unwrap().cluster.as_mut().unwrap().restored_from = Some(vec![]);
     let status = scenario.status();
     assert_eq!(reason(&status, "Ready"), ("True", "Ready"));
     assert_eq!(reason(&status, "Degraded"), ("True", "RestoreIgnored"));
@@ -874,7 +853,7 @@ fn a_broker_is_judged_as_the_commands_judge_it() {
         (Condition { fenced_partitions: 2, ..well }, Fault::FencedPartitions(2), Some("RecordsLost")),
     ] {
         let mut scenario = healthy();
-        scenario.facts.answers.get_mut(&0).unwrap().cluster.as_mut().unwrap().condition = Some(condition);
+        scenario.facts.answers.get_mut(&0).unwrap().cluster.as_mut().unwrap().condition = condition;
         let status = scenario.status();
 
         assert_eq!(status.brokers[0].message, Some(fault.describe(0)));

@@ -233,7 +233,7 @@ fn scale_downs_without_their_checks() {
 
 #[test]
 fn records_that_were_set_aside_and_are_not_asked_for() {
-    let bug: Bug = |_, answer| falsify(answer, |view: &mut Cluster| view.condition = None);
+    let bug: Bug = |_, answer| falsify(answer, |view: &mut Cluster| view.condition = Default::default());
     assert_found(
         "set aside deleted",
         bug,

@@ -116,7 +116,6 @@ fn a_paused_cluster_moves_nothing() {
 fn rejections_name_the_next_step() {
     for (error, reason, step) in [
         (ResponseError::InvalidReplicationFactor, Reason::TooFewBrokers, "add brokers"),
-        (ResponseError::UnsupportedVersion, Reason::FeatureLevelTooLow, "spec.image"),
         (ResponseError::InvalidConfig, Reason::Refused, "INVALID_CONFIG"),
     ] {
         let refusal = Refusal { what: "resize".into(), code: error.code(), message: Some("because".into()) };

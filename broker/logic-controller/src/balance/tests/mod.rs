@@ -7,15 +7,12 @@ mod properties;
 use std::sync::Arc;
 
 use chronik_logic_data::balance::{Goal, LEADER_RACKS, MODE, Usage};
-use chronik_logic_data::feature_level::BALANCE_LEVEL;
 use chronik_logic_data::metadata::ConfigResource;
 use chronik_logic_data::metadata::testing::broker_ids;
 use model::{GIB, MIB, Model};
 
 use super::*;
-use crate::testing::{
-    apply, founded_at, leased, reassigned, replicated, stopped, topic, with_setting, with_topics,
-};
+use crate::testing::{apply, leased, reassigned, stopped, topic, with_setting, with_topics};
 use crate::{MaintenanceRequest, NewTopic, Operation, Reassign, maintain, reassign, why_replicas_do_not_fit};
 
 const THREE: &str = "-- -- --";
@@ -162,19 +159,6 @@ fn assignments_by_hand_stay_unless_a_person_includes_them() {
     assert_eq!(model.disks()[0], 90);
     let copies_much = |manual| requested_plan(&model.image, manual).bytes_to_copy / GIB > 40;
     assert_eq!([ManualPartitions::Excluded, ManualPartitions::Included].map(copies_much), [false, true]);
-}
-
-/// An older broker could not read the mark.
-#[test]
-fn assignments_by_hand_are_marked_only_from_the_level_of_balancing_on() {
-    for (level, is_marked) in [(BALANCE_LEVEL - 1, false), (BALANCE_LEVEL, true)] {
-        let created = replicated(&founded_at(level, &[(1, None), (2, None)]), "t", &[1], 1);
-        let moved = reassigned(&created, &[2]);
-        assert_eq!(
-            [&created, &moved].map(|image| crate::testing::partition(image).is_manual),
-            [is_marked; 2]
-        );
-    }
 }
 
 #[test]

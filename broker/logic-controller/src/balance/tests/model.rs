@@ -217,7 +217,7 @@ impl Model {
     pub fn mark_manual(&mut self, partition: i32, is_manual: bool) {
         let id = TopicIdPartition { topic_id: self.image.topic("t").unwrap().id, partition };
         let chosen_by = if is_manual { ChosenBy::Person } else { ChosenBy::Controller };
-        self.settle(&Vec::from_iter(manual_assignment(&self.image, id, chosen_by)));
+        self.settle(&[manual_assignment(id, chosen_by)]);
     }
 
     /// In GiB.

@@ -1,4 +1,3 @@
-use chronik_base_protocol::config_op::{AlterOp, ConfigOp};
 use chronik_base_protocol::ids::{BrokerEpoch, DiskUuid, Uuid};
 use chronik_logic_data::log::EpochStart;
 use chronik_logic_data::metadata::config::UNCLEAN_ELECTION;
@@ -7,10 +6,7 @@ use chronik_logic_data::metadata::{AckRule, ConfigResource};
 
 use super::*;
 use crate::testing::{settled as settled_image, *};
-use crate::{
-    AckChange, Intent, IsrChange, Registration, change_isrs, fence_broker, give_up,
-    incremental_alter_configs, register_broker,
-};
+use crate::{AckChange, IsrChange, Registration, change_isrs, fence_broker, give_up, register_broker};
 
 fn id_of(image: &MetadataImage) -> TopicIdPartition {
     TopicIdPartition { topic_id: image.topic("t").unwrap().id, partition: 0 }
@@ -324,19 +320,4 @@ fn a_quorum_needs_a_majority_in_sync() {
         [true, false].map(|are_committed| state(&settled(&one, AckRule::Durable, are_committed))),
         [(2, 4), (2, 0)]
     );
-}
-
-#[test]
-fn such_profiles_need_the_feature_level() {
-    let set = |level| {
-        let op = ConfigOp {
-            name: "chronik.wal.profile.p.ack".into(),
-            op: AlterOp::Set,
-            value: Some("quorum".into()),
-        };
-        let change = [(ConfigResource::BrokerDefault, vec![op])];
-        incremental_alter_configs(&founded_at(level, &[(1, None)]), &change, Intent::Apply).1.remove(0).1
-    };
-    assert!(set(6).unwrap_err().message.contains("chronik cluster upgrade"));
-    assert_eq!(set(7), Ok(()));
 }

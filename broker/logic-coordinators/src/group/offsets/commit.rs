@@ -124,7 +124,7 @@ fn check_transactional_commit(
     if request.group_id.is_empty() || !record::writable(&request.group_id) {
         return Err(ResponseError::InvalidGroupId);
     }
-    let generation = request.generation_id;
+    let generation = request.generation_id_or_member_epoch;
     let instance_id = request.group_instance_id.as_ref();
     let committer =
         Committer { member_id: &request.member_id, instance_id, epoch: generation, version: None };

@@ -20,8 +20,8 @@ use kafka_protocol::protocol::StrBytes;
 pub(super) use offset::OffsetValue;
 pub(super) use share::{ShareGroupValue, ShareMemberValue, share_key};
 pub(super) use streams::{
-    Role, StreamsEpochValue, StreamsKey, StreamsMemberValue, StreamsRecord, TaskKey, Tasks, task_lists,
-    tasks_of,
+    Role, StreamsEpochValue, StreamsKey, StreamsMemberValue, StreamsRecord, TaskKey, Tasks, in_role,
+    task_lists, tasks_of,
 };
 
 use super::RecordError;

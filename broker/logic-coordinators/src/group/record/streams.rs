@@ -2,10 +2,8 @@
 //! when they are created and when they are loaded.
 
 use bytes::{BufMut, Bytes, BytesMut};
-use chronik_base_protocol::flexible_structs;
-use chronik_base_protocol::wire::flexible::Field;
-use chronik_base_protocol::wire::streams::{self, Endpoint, KeyValue, TaskIds, Topology};
-use kafka_protocol::protocol::StrBytes;
+use chronik_base_protocol::wire::streams::{self, DescribedTasks, Endpoint, KeyValue, Topology};
+use kafka_protocol::protocol::{Decodable, Encodable, StrBytes};
 
 use super::super::epochs::{AssignedSince, Assignment, Current, MemberState};
 use super::super::{GroupRecord, RecordError};
@@ -59,7 +57,7 @@ pub(in super::super) enum StreamsKey {
 }
 
 /// A decoded record. `None` is a tombstone.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq)]
 pub(in super::super) enum StreamsRecord {
     Epoch(Option<StreamsEpochValue>),
     Topology(Option<Topology>),
@@ -79,19 +77,18 @@ pub(in super::super) struct StreamsEpochValue {
     pub validated_topology_epoch: i32,
 }
 
-flexible_structs! {
-    /// `StreamsGroupMemberMetadataValue`
-    StreamsMemberValue {
-        instance_id: Option<StrBytes>,
-        rack_id: Option<StrBytes>,
-        client_id: StrBytes,
-        client_host: StrBytes,
-        rebalance_timeout_ms: i32,
-        topology_epoch: i32,
-        process_id: StrBytes,
-        user_endpoint: Option<Endpoint>,
-        client_tags: Vec<KeyValue>,
-    }
+/// `StreamsGroupMemberMetadataValue`
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(in super::super) struct StreamsMemberValue {
+    pub instance_id: Option<StrBytes>,
+    pub rack_id: Option<StrBytes>,
+    pub client_id: StrBytes,
+    pub client_host: StrBytes,
+    pub rebalance_timeout_ms: i32,
+    pub topology_epoch: i32,
+    pub process_id: StrBytes,
+    pub user_endpoint: Option<Endpoint>,
+    pub client_tags: Vec<KeyValue>,
 }
 
 impl StreamsKey {
@@ -120,7 +117,9 @@ impl StreamsRecord {
         Ok(match key {
             StreamsKey::Epoch => StreamsRecord::Epoch(value.map(StreamsEpochValue::decode).transpose()?),
             StreamsKey::Topology => StreamsRecord::Topology(value.map(decode_struct).transpose()?),
-            StreamsKey::Member(id) => StreamsRecord::Member(id, value.map(decode_struct).transpose()?),
+            StreamsKey::Member(id) => {
+                StreamsRecord::Member(id, value.map(StreamsMemberValue::decode).transpose()?)
+            }
             StreamsKey::TargetEpoch => {
                 StreamsRecord::TargetEpoch(value.map(TargetEpochValue::decode).transpose()?)
             }
@@ -133,7 +132,9 @@ impl StreamsRecord {
         let (kind, member, value) = match self {
             StreamsRecord::Epoch(value) => (EPOCH, None, value.as_ref().map(StreamsEpochValue::encode)),
             StreamsRecord::Topology(value) => (TOPOLOGY, None, value.as_ref().map(encode_struct)),
-            StreamsRecord::Member(id, value) => (MEMBER, Some(id), value.as_ref().map(encode_struct)),
+            StreamsRecord::Member(id, value) => {
+                (MEMBER, Some(id), value.as_ref().map(StreamsMemberValue::encode))
+            }
             StreamsRecord::TargetEpoch(value) => {
                 (TARGET_EPOCH, None, value.as_ref().map(TargetEpochValue::encode))
             }
@@ -176,50 +177,120 @@ impl StreamsEpochValue {
     }
 }
 
+impl StreamsMemberValue {
+    /// Its strings are written as bytes, which have the same encoding and may be as long as in a request.
+    fn encode(&self) -> Bytes {
+        let mut writer = Writer::new(VERSION);
+        for text in [&self.instance_id, &self.rack_id] {
+            match text {
+                Some(text) => writer.compact_bytes(text.as_bytes()),
+                None => writer.compact_null(),
+            }
+        }
+        writer.compact_bytes(self.client_id.as_bytes());
+        writer.compact_bytes(self.client_host.as_bytes());
+        writer.i32(self.rebalance_timeout_ms);
+        writer.i32(self.topology_epoch);
+        writer.compact_bytes(self.process_id.as_bytes());
+
+        writer.i8(if self.user_endpoint.is_some() { 1 } else { -1 });
+        if let Some(endpoint) = &self.user_endpoint {
+            writer.compact_bytes(endpoint.host.as_bytes());
+            writer.i16(endpoint.port.cast_signed());
+            writer.tagged(&[]);
+        }
+
+        writer.compact_array(self.client_tags.len());
+        for tag in &self.client_tags {
+            writer.compact_bytes(tag.key.as_bytes());
+            writer.compact_bytes(tag.value.as_bytes());
+            writer.tagged(&[]);
+        }
+        writer.tagged(&[]);
+        writer.finish()
+    }
+
+    fn decode(bytes: &[u8]) -> Result<StreamsMemberValue, RecordError> {
+        let mut reader = Reader::new(bytes);
+        reader.version("StreamsGroupMemberMetadataValue", VERSION..=VERSION, VERSION)?;
+        let mut value = StreamsMemberValue {
+            instance_id: reader.string_or_null()?,
+            rack_id: reader.string_or_null()?,
+            client_id: reader.string()?,
+            client_host: reader.string()?,
+            rebalance_timeout_ms: reader.i32()?,
+            topology_epoch: reader.i32()?,
+            process_id: reader.string()?,
+            user_endpoint: None,
+            client_tags: Vec::new(),
+        };
+
+        if reader.i8()? > 0 {
+            let endpoint = Endpoint::default().with_host(reader.string()?);
+            value.user_endpoint = Some(endpoint.with_port(reader.i16()?.cast_unsigned()));
+            reader.tags()?;
+        }
+        for _ in 0..reader.array()? {
+            value
+                .client_tags
+                .push(KeyValue::default().with_key(reader.string()?).with_value(reader.string()?));
+            reader.tags()?;
+        }
+        reader.tags()?;
+        Ok(value)
+    }
+}
+
 /// For values that are encoded as in the messages.
-fn encode_struct(value: &impl Field) -> Bytes {
+fn encode_struct(value: &impl Encodable) -> Bytes {
     let mut bytes = BytesMut::new();
     bytes.put_i16(VERSION);
-    value.put(&mut bytes, VERSION);
+    value.encode(&mut bytes, VERSION).expect("the version has all fields of these structs");
     bytes.freeze()
 }
 
-fn decode_struct<T: Field>(bytes: &[u8]) -> Result<T, RecordError> {
+fn decode_struct<T: Decodable>(bytes: &[u8]) -> Result<T, RecordError> {
     Reader::new(bytes).version("a value of a streams group", VERSION..=VERSION, VERSION)?;
     let mut rest = Bytes::copy_from_slice(bytes.get(2..).unwrap_or_default());
-    T::get(&mut rest, VERSION).map_err(|_| RecordError::Malformed)
+    T::decode(&mut rest, VERSION).map_err(|_| RecordError::Malformed)
 }
 
-/// The tasks as messages and records list them.
+/// The id and the partitions of each subtopology that has tasks in this role.
+pub(in super::super) fn in_role(tasks: &Tasks, role: Role) -> impl Iterator<Item = (StrBytes, Vec<i32>)> {
+    let found = tasks.iter().filter(move |((its_role, _), _)| *its_role == role);
+    found.map(|((_, subtopology), partitions)| (subtopology.clone(), partitions.iter().copied().collect()))
+}
+
+/// The tasks as descriptions and records list them.
 pub(in super::super) fn task_lists(tasks: &Tasks) -> streams::Assignment {
-    let mut lists = streams::Assignment::default();
-    for ((role, subtopology), partitions) in tasks {
-        let list = match role {
-            Role::Active => &mut lists.active_tasks,
-            Role::Standby => &mut lists.standby_tasks,
-        };
-        list.push(TaskIds {
-            subtopology_id: subtopology.clone(),
-            partitions: partitions.iter().copied().collect(),
-        });
-    }
-    lists
+    let list = |role: Role| {
+        in_role(tasks, role)
+            .map(|(id, partitions)| {
+                DescribedTasks::default().with_subtopology_id(id).with_partitions(partitions)
+            })
+            .collect()
+    };
+    streams::Assignment::default()
+        .with_active_tasks(list(Role::Active))
+        .with_standby_tasks(list(Role::Standby))
 }
 
-/// The reverse of [`task_lists`].
-pub(in super::super) fn tasks_of(active: &[TaskIds], standby: &[TaskIds]) -> Tasks {
+/// Collects the partitions of subtopologies by their roles.
+pub(in super::super) fn tasks_of<'a>(
+    lists: impl Iterator<Item = (Role, &'a StrBytes, &'a Vec<i32>)>,
+) -> Tasks {
     let mut tasks = Tasks::new();
-    for (role, list) in [(Role::Active, active), (Role::Standby, standby)] {
-        for ids in list.iter().filter(|ids| !ids.partitions.is_empty()) {
-            tasks.entry((role, ids.subtopology_id.clone())).or_default().extend(&ids.partitions);
-        }
+    for (role, subtopology, partitions) in lists.filter(|(_, _, partitions)| !partitions.is_empty()) {
+        tasks.entry((role, subtopology.clone())).or_default().extend(partitions);
     }
     tasks
 }
 
 fn decode_target(bytes: &[u8]) -> Result<Tasks, RecordError> {
     let lists: streams::Assignment = decode_struct(bytes)?;
-    Ok(tasks_of(&lists.active_tasks, &lists.standby_tasks))
+    let active = lists.active_tasks.iter().map(|ids| (Role::Active, ids));
+    let standby = lists.standby_tasks.iter().map(|ids| (Role::Standby, ids));
+    Ok(tasks_of(active.chain(standby).map(|(role, ids)| (role, &ids.subtopology_id, &ids.partitions))))
 }
 
 /// `StreamsGroupCurrentMemberAssignmentValue`

@@ -3,8 +3,11 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use chronik_base_protocol::wire::streams::{CopartitionGroup, Status, Subtopology, TopicInfo, status};
+use chronik_base_protocol::wire::streams::{
+    CopartitionGroup, Status, Subtopology, SubtopologyTopics, TopicInfo, internal_topics, status,
+};
 use chronik_logic_data::metadata::MetadataImage;
+use kafka_protocol::messages::TopicName;
 use kafka_protocol::protocol::StrBytes;
 
 use super::super::hash::Fnv;
@@ -46,9 +49,12 @@ pub(super) fn check_repartitioning(topology: &Topology) -> Result<(), String> {
     let subtopologies = topology.subtopologies();
     let read = subtopologies.iter().flat_map(|subtopology| &subtopology.repartition_source_topics);
     let unknown: BTreeSet<&StrBytes> =
-        read.map(|topic| &topic.name).filter(|name| !counts.contains_key(*name)).collect();
-    let written: BTreeSet<&StrBytes> =
-        subtopologies.iter().flat_map(|subtopology| &subtopology.repartition_sink_topics).collect();
+        read.map(|topic| &topic.name.0).filter(|name| !counts.contains_key(*name)).collect();
+    let written: BTreeSet<&StrBytes> = subtopologies
+        .iter()
+        .flat_map(|subtopology| &subtopology.repartition_sink_topics)
+        .map(|name| &name.0)
+        .collect();
 
     match unknown.difference(&written).next() {
         Some(name) => Err(format!("No subtopology writes to the repartition topic {name}.")),
@@ -74,26 +80,24 @@ impl Layout {
 
     /// The internal topics that do not exist, with their numbers of partitions.
     pub fn missing_topics(&self, topology: &Topology, image: &MetadataImage) -> Vec<TopicInfo> {
-        let internal = topology.subtopologies().iter().flat_map(Subtopology::internal_topics);
+        let internal = topology.subtopologies().iter().flat_map(internal_topics);
         let missing: BTreeMap<_, _> = internal
-            .filter(|topic| image.topic(&topic.name).is_none())
-            .map(|topic| (&topic.name, topic))
+            .filter(|topic| image.topic(&topic.name.0).is_none())
+            .map(|topic| (&topic.name.0, topic))
             .collect();
         missing.into_values().map(|topic| self.sized(topic)).collect()
     }
 
     /// The topic with its number of partitions, if that is known.
     pub fn sized(&self, topic: &TopicInfo) -> TopicInfo {
-        TopicInfo {
-            partitions: self.internal.get(&topic.name).copied().unwrap_or(topic.partitions),
-            ..topic.clone()
-        }
+        topic.clone().with_partitions(self.internal.get(&topic.name.0).copied().unwrap_or(topic.partitions))
     }
 
     /// `existing` returns the number of partitions that a topic has.
     fn fill(&mut self, topology: &Topology, existing: &dyn Fn(&str) -> Option<i32>) -> Result<(), Status> {
         let subtopologies = topology.subtopologies();
-        let sources = subtopologies.iter().flat_map(|subtopology| &subtopology.source_topics);
+        let sources =
+            subtopologies.iter().flat_map(|subtopology| &subtopology.source_topics).map(|name| &name.0);
         let missing: BTreeSet<&StrBytes> = sources.filter(|name| existing(name).is_none()).collect();
         if !missing.is_empty() {
             let detail = format!("Source topics {} are missing.", some_of(missing.into_iter()));
@@ -131,7 +135,8 @@ impl Layout {
             let widths =
                 subtopology.inputs().filter_map(|name| existing(name).or_else(|| counts.get(name).copied()));
             let count = widths.max().unwrap_or(0);
-            counts.extend(subtopology.state_changelog_topics.iter().map(|topic| (topic.name.clone(), count)));
+            counts
+                .extend(subtopology.state_changelog_topics.iter().map(|topic| (topic.name.0.clone(), count)));
             tasks.push(count);
         }
 
@@ -153,7 +158,7 @@ fn repartition_counts(topology: &Topology, existing: &dyn Fn(&str) -> Option<i32
     let read = subtopologies.iter().flat_map(|subtopology| &subtopology.repartition_source_topics);
     let mut counts: Counts = read
         .filter(|topic| topic.partitions != 0)
-        .map(|topic| (topic.name.clone(), topic.partitions))
+        .map(|topic| (topic.name.0.clone(), topic.partitions))
         .collect();
 
     let mut turns: VecDeque<usize> = (0..subtopologies.len()).collect();
@@ -161,7 +166,7 @@ fn repartition_counts(topology: &Topology, existing: &dyn Fn(&str) -> Option<i32
     let mut is_done = vec![false; subtopologies.len()];
     while let Some(index) = turns.pop_front() {
         let Some(writer) = subtopologies.get(index).filter(|_| !is_done[index]) else { continue };
-        let repartitioned = writer.repartition_source_topics.iter().map(|topic| &topic.name);
+        let repartitioned = writer.repartition_source_topics.iter().map(|topic| &topic.name.0);
         let sources = writer.source_topics.iter().filter_map(|name| existing(name));
         let Some(widest) =
             sources.chain(repartitioned.clone().filter_map(|name| counts.get(name).copied())).max()
@@ -173,7 +178,7 @@ fn repartition_counts(topology: &Topology, existing: &dyn Fn(&str) -> Option<i32
         };
 
         is_done[index] = true;
-        for name in &writer.repartition_sink_topics {
+        for TopicName(name) in &writer.repartition_sink_topics {
             counts.entry(name.clone()).or_insert(widest);
             turns.extend(waiting_for.remove(name).unwrap_or_default());
         }
@@ -185,10 +190,10 @@ fn repartition_counts(topology: &Topology, existing: &dyn Fn(&str) -> Option<i32
 /// the only input of state that exists, that state shows the number that it had.
 fn keep_existing(topology: &Topology, existing: &dyn Fn(&str) -> Option<i32>, counts: &mut Counts) {
     for reader in topology.subtopologies() {
-        let changelog = reader.state_changelog_topics.iter().find_map(|topic| existing(&topic.name));
+        let changelog = reader.state_changelog_topics.iter().find_map(|topic| existing(&topic.name.0));
         let former = changelog.filter(|_| reader.inputs().count() == 1);
         for topic in reader.repartition_source_topics.iter().filter(|topic| topic.partitions == 0) {
-            counts.extend(existing(&topic.name).or(former).map(|count| (topic.name.clone(), count)));
+            counts.extend(existing(&topic.name.0).or(former).map(|count| (topic.name.0.clone(), count)));
         }
     }
 }
@@ -209,8 +214,8 @@ fn align_joined(
     let stated = repartitioned().filter(|topic| topic.partitions != 0);
 
     let mut fixed: BTreeMap<&StrBytes, i32> =
-        sources.filter_map(|name| Some((name, existing(name)?))).collect();
-    fixed.extend(stated.map(|topic| (&topic.name, topic.partitions)));
+        sources.filter_map(|TopicName(name)| Some((name, existing(name)?))).collect();
+    fixed.extend(stated.map(|topic| (&topic.name.0, topic.partitions)));
     let first = fixed.values().next().copied();
     if let Some((other, _)) = fixed.iter().find(|(_, count)| Some(**count) != first) {
         let shown = fixed.iter().take(1).chain(fixed.get_key_value(other));
@@ -220,10 +225,10 @@ fn align_joined(
         return Err(wrong_count(detail));
     }
 
-    let widest_existing = || repartitioned().filter_map(|topic| existing(&topic.name)).max();
-    let widest_computed = || repartitioned().filter_map(|topic| counts.get(&topic.name).copied()).max();
+    let widest_existing = || repartitioned().filter_map(|topic| existing(&topic.name.0)).max();
+    let widest_computed = || repartitioned().filter_map(|topic| counts.get(&topic.name.0).copied()).max();
     if let Some(count) = first.or_else(widest_existing).or_else(widest_computed) {
-        counts.extend(repartitioned().map(|topic| (topic.name.clone(), count)));
+        counts.extend(repartitioned().map(|topic| (topic.name.0.clone(), count)));
     }
     Ok(())
 }
@@ -235,7 +240,8 @@ fn missing_internal_topics<'a>(
     counts: &Counts,
 ) -> Result<BTreeSet<&'a StrBytes>, Status> {
     let mut missing = BTreeSet::new();
-    for TopicInfo { name, .. } in topology.subtopologies().iter().flat_map(Subtopology::internal_topics) {
+    for topic in topology.subtopologies().iter().flat_map(internal_topics) {
+        let name = &topic.name.0;
         let expected = counts.get(name).copied().unwrap_or(0);
         match existing(name) {
             None => _ = missing.insert(name),
@@ -251,7 +257,7 @@ fn missing_internal_topics<'a>(
 }
 
 pub(super) fn problem(status_code: i8, detail: String) -> Status {
-    Status { status_code, status_detail: detail.into() }
+    Status::default().with_status_code(status_code).with_status_detail(detail.into())
 }
 
 fn wrong_count(detail: String) -> Status {

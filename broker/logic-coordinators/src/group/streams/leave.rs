@@ -1,6 +1,6 @@
 //! Members that leave, or whose time has run out.
 
-use chronik_base_protocol::wire::streams::{HeartbeatRequest, HeartbeatResponse};
+use chronik_base_protocol::wire::streams::HeartbeatRequest;
 use kafka_protocol::protocol::StrBytes;
 
 use super::super::context::{Context, Refusal, own};
@@ -32,8 +32,7 @@ impl StreamsGroup {
             self.transient.shutdown_by.get_or_insert_with(|| id.clone());
         }
         self.end_shutdown_if_done();
-        let response =
-            HeartbeatResponse { member_id: id, member_epoch: request.member_epoch, ..StreamsAnswer::blank() };
+        let response = StreamsAnswer::blank().with_member_id(id).with_member_epoch(request.member_epoch);
         Ok(StreamsAnswer::of(response))
     }
 

@@ -24,7 +24,7 @@ mod topology;
 use std::collections::BTreeMap;
 
 use chronik_base_protocol::ids::TopicIdPartition;
-use chronik_base_protocol::wire::streams::TaskOffset;
+use chronik_base_protocol::wire::streams::{SubtopologyTopics, TaskOffset};
 use chronik_logic_data::metadata::MetadataImage;
 use chronik_logic_data::metadata::config::groups;
 pub(super) use describe::describe;

@@ -1,17 +1,16 @@
 //! Validation of StreamsGroupHeartbeat requests, and what they say about their member.
 
-use chronik_base_protocol::wire::flexible::detached;
-use chronik_base_protocol::wire::streams::{HeartbeatRequest, TaskIds};
+use chronik_base_protocol::wire::streams::{Endpoint, HeartbeatRequest, KeyValue, TaskIds};
 
 use super::super::Caller;
-use super::super::context::Refusal;
+use super::super::context::{Refusal, own};
 use super::super::epochs::{JOIN_EPOCH, STATIC_LEAVE_EPOCH, check_not_blank, invalid};
-use super::super::record::{StreamsMemberValue, Tasks, tasks_of, writable};
+use super::super::record::{Role, StreamsMemberValue, Tasks, tasks_of, writable};
 use super::layout::TASKS_MAX;
 
 pub(super) fn check(request: &HeartbeatRequest) -> Result<(), Refusal> {
     check_not_blank(Some(&request.member_id), "MemberId")?;
-    check_not_blank(Some(&request.group_id), "GroupId")?;
+    check_not_blank(Some(&request.group_id.0), "GroupId")?;
     check_not_blank(request.instance_id.as_ref(), "InstanceId")?;
     check_not_blank(request.rack_id.as_ref(), "RackId")?;
     check_fields_for_epoch(request)?;
@@ -56,7 +55,9 @@ fn check_fields_for_epoch(request: &HeartbeatRequest) -> Result<(), Refusal> {
 
 /// The tasks that the member reports to have; `None` if it did not send them.
 pub(super) fn owned(request: &HeartbeatRequest) -> Option<Tasks> {
-    Some(tasks_of(request.active_tasks.as_ref()?, request.standby_tasks.as_ref()?))
+    let active = request.active_tasks.as_ref()?.iter().map(|ids| (Role::Active, ids));
+    let standby = request.standby_tasks.as_ref()?.iter().map(|ids| (Role::Standby, ids));
+    Some(tasks_of(active.chain(standby).map(|(role, ids)| (role, &ids.subtopology_id, &ids.partitions))))
 }
 
 /// The member's metadata after a heartbeat. Fields that the request omits keep their values, except in a join.
@@ -67,9 +68,9 @@ pub(super) fn updated_metadata(
 ) -> StreamsMemberValue {
     let kept_endpoint = known.user_endpoint.as_ref().filter(|_| request.member_epoch != JOIN_EPOCH);
     let has_timeout = request.rebalance_timeout_ms != -1;
-    let updated = StreamsMemberValue {
-        instance_id: request.instance_id.as_ref().or(known.instance_id.as_ref()).cloned(),
-        rack_id: request.rack_id.as_ref().or(known.rack_id.as_ref()).cloned(),
+    StreamsMemberValue {
+        instance_id: request.instance_id.as_ref().map(own).or_else(|| known.instance_id.clone()),
+        rack_id: request.rack_id.as_ref().map(own).or_else(|| known.rack_id.clone()),
         client_id: caller.client_id.clone().into(),
         client_host: caller.client_host.clone().into(),
         rebalance_timeout_ms: if has_timeout {
@@ -78,9 +79,21 @@ pub(super) fn updated_metadata(
             known.rebalance_timeout_ms
         },
         topology_epoch: request.topology.as_ref().map_or(known.topology_epoch, |topology| topology.epoch),
-        process_id: request.process_id.as_ref().unwrap_or(&known.process_id).clone(),
-        user_endpoint: request.user_endpoint.as_ref().or(kept_endpoint).cloned(),
-        client_tags: request.client_tags.as_ref().unwrap_or(&known.client_tags).clone(),
-    };
-    if updated == *known { updated } else { detached(&updated) }
+        process_id: request.process_id.as_ref().map_or_else(|| known.process_id.clone(), own),
+        user_endpoint: request.user_endpoint.as_ref().map(own_endpoint).or_else(|| kept_endpoint.cloned()),
+        client_tags: request.client_tags.as_deref().map_or_else(|| known.client_tags.clone(), own_pairs),
+    }
+}
+
+/// A copy that keeps nothing of the request in memory: neither its buffer, nor unknown tagged fields.
+fn own_endpoint(endpoint: &Endpoint) -> Endpoint {
+    Endpoint::default().with_host(own(&endpoint.host)).with_port(endpoint.port)
+}
+
+/// Like [`own_endpoint`].
+pub(super) fn own_pairs(pairs: &[KeyValue]) -> Vec<KeyValue> {
+    pairs
+        .iter()
+        .map(|pair| KeyValue::default().with_key(own(&pair.key)).with_value(own(&pair.value)))
+        .collect()
 }

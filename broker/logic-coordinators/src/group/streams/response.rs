@@ -1,14 +1,17 @@
 //! The responses to heartbeats: the member's tasks, the group's status, and the endpoints for interactive queries.
 
 use chronik_base_protocol::wire::streams::{
-    EndpointToPartitions, HeartbeatRequest, HeartbeatResponse, Status, TopicInfo, TopicPartitions, status,
+    AssignedTasks, EndpointToPartitions, HeartbeatRequest, HeartbeatResponse, Status, SubtopologyTopics,
+    TopicInfo, TopicPartitions, status,
 };
 use chronik_logic_data::metadata::MetadataImage;
 use chronik_logic_data::metadata::config::groups;
+use kafka_protocol::messages::TopicName;
+use kafka_protocol::messages::streams_group_heartbeat_response::Endpoint;
 
 use super::super::context::{Context, Refusal, own};
 use super::super::epochs::JOIN_EPOCH;
-use super::super::record::{Role, Tasks, task_lists};
+use super::super::record::{Role, Tasks, in_role};
 use super::layout::problem;
 use super::target::Delay;
 use super::{Member, StreamsGroup};
@@ -30,11 +33,7 @@ pub struct StreamsAnswer {
 impl StreamsAnswer {
     /// A response with Kafka's defaults.
     pub fn blank() -> HeartbeatResponse {
-        HeartbeatResponse {
-            acceptable_recovery_lag: -1,
-            status: Some(Vec::new()),
-            ..HeartbeatResponse::default()
-        }
+        HeartbeatResponse::default().with_status(Some(Vec::new()))
     }
 
     pub(super) fn of(response: HeartbeatResponse) -> StreamsAnswer {
@@ -42,11 +41,7 @@ impl StreamsAnswer {
     }
 
     pub(super) fn refused(Refusal { error, message }: Refusal) -> StreamsAnswer {
-        let response = HeartbeatResponse {
-            error_code: error.code(),
-            error_message: Some(message.into()),
-            ..Self::blank()
-        };
+        let response = Self::blank().with_error_code(error.code()).with_error_message(Some(message.into()));
         StreamsAnswer::of(response)
     }
 }
@@ -76,21 +71,24 @@ impl StreamsGroup {
         let lacks_endpoints = request.endpoint_information_epoch != endpoints_epoch
             || request.member_epoch == JOIN_EPOCH
                 && self.members.values().any(|member| member.metadata.user_endpoint.is_some());
-        let lists = tasks.map(task_lists);
-        let response = HeartbeatResponse {
-            member_id: own(&request.member_id),
-            member_epoch,
-            heartbeat_interval_ms: early_ms.map_or(interval_ms, |early_ms: i32| early_ms.min(interval_ms)),
-            task_offset_interval_ms: self.setting(ctx, "streams.task.offset.interval.ms"),
-            acceptable_recovery_lag: groups::value(ctx.image, &self.id, "streams.acceptable.recovery.lag"),
-            status: Some(self.statuses(topology_epoch, delay, problem)),
-            active_tasks: lists.as_ref().map(|lists| lists.active_tasks.clone()),
-            standby_tasks: lists.as_ref().map(|lists| lists.standby_tasks.clone()),
-            warmup_tasks: lists.map(|lists| lists.warmup_tasks),
-            endpoint_information_epoch: endpoints_epoch,
-            partitions_by_user_endpoint: lacks_endpoints.then(|| self.endpoints(ctx.image)),
-            ..StreamsAnswer::blank()
-        };
+        let response = StreamsAnswer::blank()
+            .with_member_id(own(&request.member_id))
+            .with_member_epoch(member_epoch)
+            .with_heartbeat_interval_ms(
+                early_ms.map_or(interval_ms, |early_ms: i32| early_ms.min(interval_ms)),
+            )
+            .with_task_offset_interval_ms(self.setting(ctx, "streams.task.offset.interval.ms"))
+            .with_acceptable_recovery_lag(groups::value(
+                ctx.image,
+                &self.id,
+                "streams.acceptable.recovery.lag",
+            ))
+            .with_status(Some(self.statuses(topology_epoch, delay, problem)))
+            .with_active_tasks(tasks.map(|tasks| assigned(tasks, Role::Active)))
+            .with_standby_tasks(tasks.map(|tasks| assigned(tasks, Role::Standby)))
+            .with_warmup_tasks(tasks.map(|_| Vec::new()))
+            .with_endpoint_information_epoch(endpoints_epoch)
+            .with_partitions_by_user_endpoint(lacks_endpoints.then(|| self.endpoints(ctx.image)));
         StreamsAnswer { response, topics_to_create, metadata_offset: ctx.image.offset() }
     }
 
@@ -137,11 +135,15 @@ impl StreamsGroup {
 
     fn endpoints(&self, image: &MetadataImage) -> Vec<EndpointToPartitions> {
         let with_endpoint = self.members.values().filter_map(|member| {
-            Some(EndpointToPartitions {
-                user_endpoint: member.metadata.user_endpoint.clone()?,
-                active_partitions: self.partitions_of(member, Role::Active, image),
-                standby_partitions: self.partitions_of(member, Role::Standby, image),
-            })
+            let endpoint = member.metadata.user_endpoint.as_ref()?;
+            Some(
+                EndpointToPartitions::default()
+                    .with_user_endpoint(
+                        Endpoint::default().with_host(endpoint.host.clone()).with_port(endpoint.port),
+                    )
+                    .with_active_partitions(self.partitions_of(member, Role::Active, image))
+                    .with_standby_partitions(self.partitions_of(member, Role::Standby, image)),
+            )
         });
         with_endpoint.collect()
     }
@@ -153,11 +155,19 @@ impl StreamsGroup {
             for topic in self.topology.subtopology(subtopology).into_iter().flat_map(|found| found.inputs()) {
                 let count = image.topic(topic).map_or(0, |topic| topic.partitions.len() as i32);
                 let partitions: Vec<i32> = tasks.range(0..count).map(|(partition, _)| *partition).collect();
-                all.extend(
-                    (!partitions.is_empty()).then(|| TopicPartitions { topic: topic.clone(), partitions }),
-                );
+                all.extend((!partitions.is_empty()).then(|| {
+                    TopicPartitions::default()
+                        .with_topic(TopicName(topic.clone()))
+                        .with_partitions(partitions)
+                }));
             }
         }
         all
     }
+}
+
+fn assigned(tasks: &Tasks, role: Role) -> Vec<AssignedTasks> {
+    in_role(tasks, role)
+        .map(|(id, partitions)| AssignedTasks::default().with_subtopology_id(id).with_partitions(partitions))
+        .collect()
 }

@@ -2,14 +2,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use chronik_base_protocol::wire::flexible::detached;
-use chronik_base_protocol::wire::streams::{self, CopartitionGroup, Subtopology, TaskOffset};
+use chronik_base_protocol::wire::streams::{
+    self, CopartitionGroup, Subtopology, SubtopologyTopics, TaskOffset, TopicInfo, internal_topics,
+};
 use kafka_protocol::error::ResponseError;
+use kafka_protocol::messages::TopicName;
 use kafka_protocol::protocol::StrBytes;
 
-use super::super::context::Refusal;
+use super::super::context::{Refusal, own};
 use super::super::epochs::invalid;
 use super::layout::{self, TASKS_MAX};
+use super::request::own_pairs;
 
 /// What a name or a setting takes in memory besides its text: in the topology, its indexes and the layout.
 const ENTRY_BYTES: usize = 256;
@@ -59,7 +62,10 @@ impl Topology {
             }
         }
 
-        let topology = Topology::new(detached(sent));
+        let subtopologies = sent.subtopologies.iter().map(own_subtopology).collect();
+        let topology = Topology::new(
+            streams::Topology::default().with_epoch(sent.epoch).with_subtopologies(subtopologies),
+        );
         layout::check_repartitioning(&topology).map_err(invalid_topology)?;
         Ok(topology)
     }
@@ -96,7 +102,12 @@ impl Topology {
             Some(((id, task.partition), task.offset))
         });
         let by_task: BTreeMap<_, _> = known.collect();
-        let entry = |((subtopology_id, partition), offset)| TaskOffset { subtopology_id, partition, offset };
+        let entry = |((subtopology_id, partition), offset)| {
+            TaskOffset::default()
+                .with_subtopology_id(subtopology_id)
+                .with_partition(partition)
+                .with_offset(offset)
+        };
         by_task.into_iter().map(entry).collect()
     }
 
@@ -106,13 +117,38 @@ impl Topology {
     }
 }
 
+/// A copy of a checked subtopology that keeps nothing of the request in memory: neither its buffer, nor unknown tagged fields.
+fn own_subtopology(sent: &Subtopology) -> Subtopology {
+    let name = |name: &TopicName| TopicName(own(name));
+    let topic = |topic: &TopicInfo| {
+        TopicInfo::default()
+            .with_name(name(&topic.name))
+            .with_partitions(topic.partitions)
+            .with_replication_factor(topic.replication_factor)
+            .with_topic_configs(own_pairs(&topic.topic_configs))
+    };
+    let group = |group: &CopartitionGroup| {
+        CopartitionGroup::default()
+            .with_source_topics(group.source_topics.clone())
+            .with_repartition_source_topics(group.repartition_source_topics.clone())
+    };
+
+    Subtopology::default()
+        .with_subtopology_id(own(&sent.subtopology_id))
+        .with_source_topics(sent.source_topics.iter().map(name).collect())
+        .with_state_changelog_topics(sent.state_changelog_topics.iter().map(topic).collect())
+        .with_repartition_sink_topics(sent.repartition_sink_topics.iter().map(name).collect())
+        .with_repartition_source_topics(sent.repartition_source_topics.iter().map(topic).collect())
+        .with_copartition_groups(sent.copartition_groups.iter().map(group).collect())
+}
+
 /// Kafka Streams numbers its subtopologies.
 fn order(id: &str) -> (usize, &str) {
     (id.len(), id)
 }
 
 fn memory_of(subtopology: &Subtopology) -> usize {
-    let settings = subtopology.internal_topics().flat_map(|topic| &topic.topic_configs);
+    let settings = internal_topics(subtopology).flat_map(|topic| &topic.topic_configs);
     let texts = settings.flat_map(|setting| [&setting.key, &setting.value]).chain(subtopology.topics());
     let text_bytes: usize =
         texts.chain([&subtopology.subtopology_id]).map(|text| ENTRY_BYTES + text.len()).sum();
@@ -142,11 +178,11 @@ fn check_subtopology(subtopology: &Subtopology) -> Result<(), Refusal> {
         subtopology.repartition_source_topics.iter().find(|topic| !is_possible(topic.partitions));
     let why = if subtopology.inputs().next().is_none() {
         format!("No source topics found for subtopology {id}")
-    } else if let Some(streams::TopicInfo { name, partitions, .. }) = sized_changelog {
+    } else if let Some(TopicInfo { name: TopicName(name), partitions, .. }) = sized_changelog {
         format!(
             "Changelog topic {name} must have an undefined partition count, but it is set to {partitions}."
         )
-    } else if let Some(streams::TopicInfo { name, partitions, .. }) = impossible {
+    } else if let Some(TopicInfo { name: TopicName(name), partitions, .. }) = impossible {
         format!("Repartition topic {name} is to have {partitions} partitions, but may have 1 to {TASKS_MAX}.")
     } else if !subtopology.copartition_groups.iter().all(|group| has_valid_indexes(subtopology, group)) {
         format!(

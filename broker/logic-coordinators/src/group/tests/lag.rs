@@ -11,7 +11,8 @@ fn lags(fixture: &Fixture, left: usize) -> (Vec<GroupLag>, SeriesBudget) {
 }
 
 fn partition(committed: i64, unread: Option<(i64, Oldest)>) -> PartitionLag {
-    let unread = unread.map(|(high_watermark, oldest)| Unread { high_watermark, oldest, bounds: None });
+    let unread =
+        unread.map(|(high_watermark, oldest)| Unread { high_watermark, oldest, bounds: (0, high_watermark) });
     PartitionLag { index: 0, committed: Some(committed), first_end: None, done: 0, unread }
 }
 
@@ -68,14 +69,11 @@ fn without_a_commit_only_later_records_are_a_lag() {
     };
     assert_eq!(figures(&p), (i64::MAX, None, None, None));
     // A new leader does not know yet that all 10 offsets are committed.
-    p.answered(Unread { high_watermark: 7, oldest: Oldest::Nothing, bounds: Some((2, 10)) });
+    p.answered(Unread { high_watermark: 7, oldest: Oldest::Nothing, bounds: (2, 10) });
     assert_eq!(figures(&p), (10, Some(0), Some(0), Some(5)));
     let oldest = Oldest::Decided { last_offset: 10, timestamp_ms: 400 };
-    p.answered(Unread { high_watermark: 13, oldest, bounds: Some((2, 13)) });
+    p.answered(Unread { high_watermark: 13, oldest, bounds: (2, 13) });
     assert_eq!(figures(&p), (10, Some(3), Some(600), Some(11)));
-    // The answer of an older broker.
-    p.answered(Unread { high_watermark: 13, oldest: Oldest::Unknown, bounds: None });
-    assert_eq!(figures(&p), (10, Some(3), None, None));
 }
 
 #[test]

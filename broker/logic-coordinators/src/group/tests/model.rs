@@ -307,7 +307,7 @@ impl Model {
         let request = Fixture::txn_commit_request(producer, "t", &[(partition, self.commits)])
             .with_group_id(group_id(group))
             .with_member_id(member_id.clone())
-            .with_generation_id(generation);
+            .with_generation_id_or_member_epoch(generation);
         if self.fixture.txn_commit(request) == [0] {
             self.pending.insert((producer, group, partition), self.commits);
         }

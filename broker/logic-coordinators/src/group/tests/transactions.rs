@@ -100,7 +100,7 @@ fn a_producer_that_names_its_member_is_fenced_with_it() {
         let request = Fixture::txn_commit_request(5, "t", &[(0, 1)])
             .with_member_id(member.clone())
             .with_group_instance_id(instance.map(text))
-            .with_generation_id(generation);
+            .with_generation_id_or_member_epoch(generation);
         fixture.txn_commit(request)[0]
     };
     let (fixed, other) = if ids[0].starts_with("i-") { (&ids[0], &ids[1]) } else { (&ids[1], &ids[0]) };
@@ -122,8 +122,15 @@ fn a_rebalance_does_not_block_a_transaction() {
     let ticket = fixture.join(Join::old().member(&ids[0]));
     assert_eq!(fixture.joined(ticket).generation_id, 2);
     let request = Fixture::txn_commit_request(5, "t", &[(0, 1)]).with_member_id(ids[0].clone());
-    assert_eq!(fixture.txn_commit(request.clone().with_generation_id(2)), [0], "nothing is committed yet");
-    assert_eq!(fixture.txn_commit(request.with_generation_id(1)), [Error::IllegalGeneration.code()]);
+    assert_eq!(
+        fixture.txn_commit(request.clone().with_generation_id_or_member_epoch(2)),
+        [0],
+        "nothing is committed yet"
+    );
+    assert_eq!(
+        fixture.txn_commit(request.with_generation_id_or_member_epoch(1)),
+        [Error::IllegalGeneration.code()]
+    );
 }
 
 #[test]
@@ -131,8 +138,9 @@ fn a_transactional_commit_does_not_renew_the_session() {
     let mut fixture = Fixture::new();
     let ids = fixture.stable(vec![Join::old()]);
     fixture.advance(9_000);
-    let request =
-        Fixture::txn_commit_request(5, "t", &[(0, 1)]).with_member_id(ids[0].clone()).with_generation_id(1);
+    let request = Fixture::txn_commit_request(5, "t", &[(0, 1)])
+        .with_member_id(ids[0].clone())
+        .with_generation_id_or_member_epoch(1);
     assert_eq!(fixture.txn_commit(request), [0]);
     fixture.advance(1_000);
     assert_eq!(fixture.heartbeat(&ids[0], 1), Error::UnknownMemberId.code());
@@ -141,7 +149,7 @@ fn a_transactional_commit_does_not_renew_the_session() {
 #[test]
 fn a_generation_of_a_missing_group_is_invalid() {
     let mut fixture = Fixture::new();
-    let request = Fixture::txn_commit_request(5, "t", &[(0, 1)]).with_generation_id(1);
+    let request = Fixture::txn_commit_request(5, "t", &[(0, 1)]).with_generation_id_or_member_epoch(1);
     assert_eq!(fixture.txn_commit(request), [Error::IllegalGeneration.code()]);
     let unnamed = Fixture::txn_commit_request(5, "t", &[(0, 1)]).with_group_id(group_id(""));
     assert_eq!(fixture.txn_commit(unnamed), [Error::InvalidGroupId.code()]);

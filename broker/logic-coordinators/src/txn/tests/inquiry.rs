@@ -15,7 +15,7 @@ fn inquire(fixture: &mut Fixture, producer: Producer) -> Option<NotAborted> {
 
 #[test]
 fn a_coordinator_vouches_for_a_producer_from_its_last_abort_on() {
-    let mut fixture = Fixture::with(TxnConfig { tracks_aborts: true, ..TxnConfig::default() });
+    let mut fixture = Fixture::new();
     let committed = fixture.init();
     let aborted = fixture.transact(committed, true);
     assert_eq!(inquire(&mut fixture, committed), Some(NotAborted::Committed));
@@ -32,7 +32,7 @@ fn a_coordinator_vouches_for_a_producer_from_its_last_abort_on() {
 
 #[test]
 fn with_the_old_protocol_a_commit_says_nothing_about_the_earlier_transactions_of_its_epoch() {
-    let mut fixture = Fixture::with(TxnConfig { tracks_aborts: true, ..TxnConfig::default() });
+    let mut fixture = Fixture::new();
     let producer = fixture.init();
     for (commit, expected) in [(true, Some(NotAborted::Committed)), (false, None), (true, None)] {
         fixture.add_as(ID, producer, &[("t", 0)], V0).unwrap();
@@ -45,7 +45,7 @@ fn with_the_old_protocol_a_commit_says_nothing_about_the_earlier_transactions_of
 #[test]
 fn an_open_transaction_that_a_partition_will_hide_cannot_be_committed() {
     for (has_aborted, is_reliable) in [(true, true), (false, false)] {
-        let mut fixture = Fixture::with(TxnConfig { tracks_aborts: true, ..TxnConfig::default() });
+        let mut fixture = Fixture::new();
         let producer = fixture.init();
         fixture.add_as(ID, producer, &[("other", 0)], V0).unwrap();
         fixture.end_as(ID, producer, !has_aborted, V0).unwrap();

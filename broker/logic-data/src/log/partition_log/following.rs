@@ -156,9 +156,9 @@ impl PartitionLog {
     }
 
     /// The state for a replica that begins at `offset`.
-    pub fn start_state(&self, offset: Offset, feature_level: u16) -> StartState {
+    pub fn start_state(&self, offset: Offset) -> StartState {
         let (state, producers) = self.state_at(offset);
-        StartState { producers: producers.encode(feature_level).into(), ..state }
+        StartState { producers: producers.encode().into(), ..state }
     }
 
     /// Like [`PartitionLog::start_state`], but returns the producers separately, so that they can be encoded without a lock.

@@ -9,7 +9,6 @@ use chronik_base_protocol::record_batch::{
 };
 use proptest::prelude::*;
 
-use crate::feature_level::FEATURE_LEVEL;
 use crate::log::*;
 
 const PRODUCERS: usize = 100;
@@ -513,7 +512,7 @@ impl Model {
             }
         };
         apply(&mut map, &mut ended, &self.stored[..snapshot]);
-        let mut map = ProducerStateMap::decode(&map.encode(FEATURE_LEVEL), PRODUCERS).unwrap();
+        let mut map = ProducerStateMap::decode(&map.encode(), PRODUCERS).unwrap();
         let mut ended = EndedTransactions::of(ended.aborted_below(map.end_offset()));
         apply(&mut map, &mut ended, &self.stored[..to]);
         (map, ended)

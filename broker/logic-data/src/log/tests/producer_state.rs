@@ -3,7 +3,6 @@
 use chronik_base_protocol::ids::{Offset, ProducerEpoch, ProducerId};
 use chronik_base_protocol::record_batch::{BatchBuilder, BatchHeader, EndMarker, FirstSequence, Verified};
 
-use crate::feature_level::{BATCH_CHECKSUMS_LEVEL, FEATURE_LEVEL};
 use crate::log::UndoLog;
 use crate::log::producer_state::*;
 use crate::log::transactions::EndedTransactions;
@@ -138,7 +137,7 @@ fn snapshots_survive_replay_and_damage_is_refused() {
     for (id, sequence) in [(1, 0), (2, 7), (1, 3)] {
         assert_eq!(offer(&mut map, id, 4, sequence, 3), Ok(Checked::Accept));
     }
-    let bytes = map.encode(FEATURE_LEVEL);
+    let bytes = map.encode();
     let mut again = ProducerStateMap::decode(&bytes, 100).unwrap();
     assert_eq!(again, map);
     again.apply(&batch(1, 4, 3, 3, 6), None, 5);
@@ -358,7 +357,7 @@ fn transactions_survive_snapshots_replay_and_truncation() {
         map.apply(header, marker.as_ref(), 0);
         let cut = t.map.clone().truncated(map.end_offset(), &t.ended);
         assert_eq!(cut.first_undecided(), map.first_undecided(), "cut at {}", map.end_offset());
-        let again = ProducerStateMap::decode(&cut.encode(FEATURE_LEVEL), 100).unwrap();
+        let again = ProducerStateMap::decode(&cut.encode(), 100).unwrap();
         assert_eq!(again, cut);
         assert_eq!(replayed(again), t.map, "cut at {}", map.end_offset());
     }
@@ -366,7 +365,7 @@ fn transactions_survive_snapshots_replay_and_truncation() {
 }
 
 #[test]
-fn checksums_are_stored_from_their_feature_level_on() {
+fn checksums_are_stored() {
     let (mut map, mut undo) = (ProducerStateMap::new(0, 100), UndoLog::default());
     let first = batch(1, 4, 0, 1, 0);
     for sequence in 0..=5 {
@@ -374,17 +373,10 @@ fn checksums_are_stored_from_their_feature_level_on() {
         undo.record(&map, &header);
         map.apply(&header, None, 0);
     }
-    for (level, version, expected) in
-        [(BATCH_CHECKSUMS_LEVEL - 1, 2, None), (BATCH_CHECKSUMS_LEVEL, 3, Some(first.crc))]
-    {
-        let (snapshot, displaced) = (map.encode(level), undo.encode(level));
-        assert_eq!([snapshot[1], displaced[1]], [version; 2]);
-        let mut read = ProducerStateMap::decode(&snapshot, 100).unwrap();
-        assert_eq!(read.encode(FEATURE_LEVEL), snapshot);
-        UndoLog::decode(&displaced).unwrap().rewind(&mut read, 5);
-        let checked = read.check(&first, None, Verified::Not);
-        assert!(matches!(checked, Ok(Checked::Duplicate { crc, .. }) if crc.0 == expected), "{checked:?}");
-    }
+    let mut read = ProducerStateMap::decode(&map.encode(), 100).unwrap();
+    UndoLog::decode(&undo.encode()).unwrap().rewind(&mut read, 5);
+    let checked = read.check(&first, None, Verified::Not);
+    assert!(matches!(checked, Ok(Checked::Duplicate { crc, .. }) if crc.0 == Some(first.crc)), "{checked:?}");
 }
 
 #[test]
@@ -399,16 +391,21 @@ fn a_batch_that_compaction_has_rewritten_has_no_checksum_to_compare() {
     }
 }
 
-/// A snapshot written before transactions were supported.
 #[test]
 fn older_snapshots_are_read() {
     let mut map = ProducerStateMap::new(0, 100);
-    map.apply(&batch(1, 4, 7, 3, 0), None, 9);
-    let new = map.encode(BATCH_CHECKSUMS_LEVEL - 1);
-    // Version, checksum, end, count, id, epoch, time; then 20 bytes that version 1 did not have.
-    let mut old = [&new[..36], &new[56..]].concat();
-    old[1] = 1;
-    let crc = crc32c::crc32c_append(crc32c::crc32c(&old[..2]), &old[6..]);
-    old[2..6].copy_from_slice(&crc.to_be_bytes());
-    assert_eq!(ProducerStateMap::decode(&old, 100), Ok(map));
+    // A batch that compaction has rewritten has no checksum, like all batches in these versions.
+    map.apply(&BatchHeader { record_count: 1, ..batch(1, 4, 7, 3, 0) }, None, 9);
+    let new = map.encode();
+    // The last byte says whether the batch has a checksum.
+    let without_checksums = &new[..new.len() - 1];
+    // Version, checksum, end, count, id, epoch, time; then 20 bytes about transactions.
+    let without_transactions = [&without_checksums[..36], &without_checksums[56..]].concat();
+
+    for (version, mut old) in [(1, without_transactions), (2, without_checksums.to_vec())] {
+        old[1] = version;
+        let crc = crc32c::crc32c_append(crc32c::crc32c(&old[..2]), &old[6..]);
+        old[2..6].copy_from_slice(&crc.to_be_bytes());
+        assert_eq!(ProducerStateMap::decode(&old, 100).as_ref(), Ok(&map));
+    }
 }

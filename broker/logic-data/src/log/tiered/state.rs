@@ -101,7 +101,7 @@ pub enum TierOp {
     /// Creates the state if there is none: the leader sends this with its log start when the tier is turned on.
     Start { offset: Offset, position: Option<u64> },
     /// For DeleteRecords: hides the records below `offset` from clients, but keeps them for a restore until a later `Start`.
-    /// Sets [`TierState::pending_start`]. Creates a state that begins at `log_start` if there is none. From feature level 12 on.
+    /// Sets [`TierState::pending_start`]. Creates a state that begins at `log_start` if there is none.
     Hide { offset: Offset, log_start: Offset },
     /// Commits uploaded objects.
     Append { generation: u64, head: Box<Head> },
@@ -111,7 +111,7 @@ pub enum TierOp {
     Mark { swept_ms: Option<i64>, now_ms: i64 },
     /// The objects up to [`TierState::copy_until`] are copied: all, or those that are not missing.
     Copied { objects: CopiedObjects, is_complete: bool },
-    /// Uploads leave out these offsets, whose loss is not accepted. From feature level 11 on.
+    /// Uploads leave out these offsets, whose loss is not accepted.
     Gap(Range<Offset>),
     /// Uploads wait at these damaged offsets. From feature level 15 on.
     Damaged(Range<Offset>),

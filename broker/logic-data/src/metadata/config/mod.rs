@@ -22,6 +22,7 @@ pub mod wal_profiles;
 
 use std::collections::BTreeMap;
 
+use crate::feature_level::{FEATURE_LEVEL, FLOOR_LEVEL};
 use chronik_base_protocol::ids::BrokerId;
 pub use cordon::{CORDONED, check_cordoned};
 pub use describe::{
@@ -83,6 +84,9 @@ pub struct FixedSetting {
     pub doc: &'static str,
 }
 
+/// How long the active controller waits before it raises the feature level.
+pub const LEVEL_WAIT: &str = "chronik.feature.level.wait.ms";
+
 /// This broker's own configuration, which is not replicated.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LocalConfig {
@@ -90,9 +94,16 @@ pub struct LocalConfig {
     pub settings: StaticBrokerConfig,
     /// The settings that are not in [`BROKER_SETTINGS`].
     pub fixed: Vec<FixedSetting>,
+    /// Makes the broker claim only the feature level of the previous release. No setting leads to this: it is for the simulator.
+    pub acts_as_previous_release: bool,
 }
 
 impl LocalConfig {
+    /// The newest feature level that this broker supports.
+    pub fn newest_level(&self) -> u16 {
+        if self.acts_as_previous_release { FLOOR_LEVEL } else { FEATURE_LEVEL }
+    }
+
     /// Checks the value of every setting that is in the table; other settings are not checked here.
     pub fn new(broker_id: BrokerId, settings: StaticBrokerConfig) -> Result<LocalConfig, ConfigError> {
         for (name, value) in &settings {
@@ -100,7 +111,7 @@ impl LocalConfig {
                 setting.check.check(name, value)?;
             }
         }
-        Ok(LocalConfig { broker_id, settings, fixed: Vec::new() })
+        Ok(LocalConfig { broker_id, settings, ..LocalConfig::default() })
     }
 
     /// The setting of this name, if it is one that cannot change while the broker runs.

@@ -15,6 +15,7 @@ pub const BALANCE_TRAFFIC_MIN_BYTES_PER_SECOND: Setting<u64> =
     Setting::new("chronik.balance.traffic.min.bytes.per.second");
 pub const COMPACTION_REPLICA_WAIT_MS: Setting<i64> = Setting::new("chronik.compaction.replica.wait.ms");
 pub const ELECTION_WAIT: Setting<Duration> = Setting::new("chronik.election.wait.ms");
+pub const FEATURE_LEVEL_WAIT_MS: Setting<i64> = Setting::new(super::LEVEL_WAIT);
 pub const GROUP_MEMORY_BYTES: Setting<usize> = Setting::new("chronik.group.memory.bytes");
 pub const METRICS_LAG_SERIES_MAX: Setting<usize> = Setting::new("chronik.metrics.lag.series.max");
 pub const PARTITIONS_PER_BROKER_MAX: Setting<usize> = Setting::new("chronik.partitions.per.broker.max");

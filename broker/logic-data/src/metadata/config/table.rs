@@ -411,7 +411,7 @@ pub const TOPIC_SETTINGS: [TopicSetting; 42] = [
 ];
 
 /// Every broker setting that is resolved from the metadata, by name.
-pub const BROKER_SETTINGS: [BrokerSetting; 144] = [
+pub const BROKER_SETTINGS: [BrokerSetting; 145] = [
     BrokerSetting {
         name: "auto.create.topics.enable",
         kind: ConfigKind::Boolean,
@@ -475,6 +475,16 @@ pub const BROKER_SETTINGS: [BrokerSetting; 144] = [
         doc: "How long a partition whose in-sync replicas have all crashed waits for the rest of them after the first \
               one is back, in milliseconds. The replica with the longest log then leads. A replica that returns later \
               sets aside the records that the leader lacks.",
+    },
+    BrokerSetting {
+        name: super::LEVEL_WAIT,
+        kind: ConfigKind::Long,
+        default: "86400000",
+        update: Update::Dynamic,
+        check: Check::Number { min: -1, max: i64::MAX },
+        doc: "How long all brokers must have run a new release before the cluster raises its feature level, in \
+              milliseconds. Until then, the brokers can go back to the previous release. -1 holds the level. It is set \
+              for the whole cluster.",
     },
     BrokerSetting {
         name: "chronik.group.memory.bytes",

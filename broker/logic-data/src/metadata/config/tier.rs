@@ -1,7 +1,6 @@
 //! The settings by which a topic uses the tier.
 
 use super::{ConfigError, TopicValues};
-use crate::feature_level::TIER_LEVEL;
 use crate::log::retention::Retention;
 use crate::metadata::MetadataImage;
 
@@ -30,7 +29,7 @@ pub struct Tiering {
 
 impl Tiering {
     pub(super) fn of(values: TopicValues<'_>) -> Tiering {
-        let is_enabled = values.get::<bool>(ENABLE) && values.image.feature_level() >= TIER_LEVEL;
+        let is_enabled = values.get::<bool>(ENABLE);
         let uploads = is_enabled && !values.get::<bool>("remote.log.copy.disable");
 
         // Each kind of retention has a special value, `inherits`, that stands for the value of `other`.

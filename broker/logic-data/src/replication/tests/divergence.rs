@@ -54,9 +54,9 @@ fn a_copy_in_progress_continues_only_while_nothing_more_is_removed() {
     let mut node = Node::with(&[(1, 8)]);
     node.replica.log.removed_below(6, 77);
     let mut leader = node.lead_all(2, &[1]);
-    let copying = Fetch { high_watermark: Some(2), copy_of: Some(77), ..fetch(2, 2, 2) };
+    let copying = Fetch { high_watermark: 2, copy_of: Some(77), ..fetch(2, 2, 2) };
     assert!(matches!(
-        FetchResult::records(&copying, Bytes::new(), node.log(), FEATURE_LEVEL, true),
+        FetchResult::records(&copying, Bytes::new(), node.log(), true),
         FetchResult::Records { .. }
     ));
     report(&mut leader, &node, 2, copying);
@@ -64,7 +64,7 @@ fn a_copy_in_progress_continues_only_while_nothing_more_is_removed() {
     // A marker below the last removal, of a transaction whose records the copy has.
     node.replica.log.removed_below(4, 78);
     assert!(matches!(
-        FetchResult::records(&copying, Bytes::new(), node.log(), FEATURE_LEVEL, true),
+        FetchResult::records(&copying, Bytes::new(), node.log(), true),
         FetchResult::Deleted { begins: 0, .. }
     ));
 }
@@ -160,7 +160,7 @@ fn after_an_unclean_election_a_replica_keeps_what_may_have_been_acknowledged() {
 fn a_leader_with_committed_records_of_its_own_stays() {
     let mut node = Node::with(&[(1, 3), (2, 1)]);
     let mut leader = node.lead(&image(3, 1, &[1]), 1);
-    let to = Fetch { high_watermark: Some(5), ..fetch(3, 5, 5) };
+    let to = Fetch { high_watermark: 5, ..fetch(3, 5, 5) };
     assert!(leader.fetched(BrokerId(2), &to, node.log(), 0).unwrap().is_err());
     assert!(!leader.should_transfer_leadership(BrokerId(2), &to, node.log()));
 }

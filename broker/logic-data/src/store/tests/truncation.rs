@@ -7,7 +7,6 @@ use chronik_base_protocol::ids::{
 };
 use chronik_base_protocol::record_batch::{BatchBuilder, patch_base};
 
-use crate::feature_level::FEATURE_LEVEL;
 use crate::log::{Effect, EndMarker, PartitionLog, ProducerStateMap, Replica, ReplicationError};
 use crate::store::checkpoint::{Checkpoint, PartitionState};
 use crate::store::replay::Replay;
@@ -67,8 +66,7 @@ impl Disk {
         let state = PartitionState::of(log, producers.reaching(end), Vec::new(), 0);
         // What can be read back is the same.
         let position = WalPosition(0);
-        let bytes =
-            Checkpoint { position, partitions: BTreeMap::from([(TP, state.clone())]) }.encode(FEATURE_LEVEL);
+        let bytes = Checkpoint { position, partitions: BTreeMap::from([(TP, state.clone())]) }.encode();
         assert_eq!(Checkpoint::decode(&bytes, &mut |_| None).unwrap().partitions[&TP], state);
         state
     }

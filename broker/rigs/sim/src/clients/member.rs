@@ -291,27 +291,32 @@ impl Member<'_> {
     /// Like [`Self::consumer_step`].
     async fn streams_step(&mut self, process: usize) -> Result<(), ResponseError> {
         self.maybe_revoke();
-        let active = TaskIds { subtopology_id: text("0"), partitions: self.owned.keys().copied().collect() };
-        let request = streams::HeartbeatRequest {
-            group_id: text(self.group),
-            member_id: self.id.clone(),
-            member_epoch: self.epoch,
-            instance_id: self.instance.clone(),
-            rebalance_timeout_ms: 300_000,
-            process_id: Some(text(&process.to_string())),
-            topology: (self.epoch == 0).then(topology),
-            active_tasks: Some((self.epoch > 0).then_some(active).into_iter().collect()),
-            standby_tasks: Some(self.standby.clone()),
-            warmup_tasks: Some(Vec::new()),
-            ..streams::HeartbeatRequest::default()
-        };
+        let active = TaskIds::default()
+            .with_subtopology_id(text("0"))
+            .with_partitions(self.owned.keys().copied().collect());
+        let request = streams::HeartbeatRequest::default()
+            .with_group_id(self.group_id())
+            .with_member_id(self.id.clone())
+            .with_member_epoch(self.epoch)
+            .with_instance_id(self.instance.clone())
+            .with_rebalance_timeout_ms(300_000)
+            .with_process_id(Some(text(&process.to_string())))
+            .with_topology((self.epoch == 0).then(topology))
+            .with_active_tasks(Some((self.epoch > 0).then_some(active).into_iter().collect()))
+            .with_standby_tasks(Some(self.standby.clone()))
+            .with_warmup_tasks(Some(Vec::new()));
         let (sent, answer) = (now(), self.route.retry(1, &request, |response| response.error_code).await);
         self.check_heartbeat(sent, &answer);
         answer.error.map_or(Ok(()), Err)?;
 
         self.epoch = answer.response.member_epoch;
         if let Some((active, standby)) = answer.response.active_tasks.zip(answer.response.standby_tasks) {
-            self.standby = standby;
+            self.standby = standby
+                .into_iter()
+                .map(|ids| {
+                    TaskIds::default().with_subtopology_id(ids.subtopology_id).with_partitions(ids.partitions)
+                })
+                .collect();
             self.receive(active.into_iter().flat_map(|tasks| tasks.partitions).collect());
         }
         Ok(())
@@ -320,12 +325,10 @@ impl Member<'_> {
 
 /// A task for each partition of the plain topic. The mixed topic stands for their changelog.
 fn topology() -> Topology {
-    let changelog = TopicInfo { name: name_of(Topic::Mixed).0, ..TopicInfo::default() };
-    let subtopology = Subtopology {
-        subtopology_id: text("0"),
-        source_topics: vec![name_of(Topic::Plain).0],
-        state_changelog_topics: vec![changelog],
-        ..Subtopology::default()
-    };
-    Topology { epoch: 0, subtopologies: vec![subtopology] }
+    let changelog = TopicInfo::default().with_name(name_of(Topic::Mixed));
+    let subtopology = Subtopology::default()
+        .with_subtopology_id(text("0"))
+        .with_source_topics(vec![name_of(Topic::Plain)])
+        .with_state_changelog_topics(vec![changelog]);
+    Topology::default().with_epoch(0).with_subtopologies(vec![subtopology])
 }

@@ -19,6 +19,7 @@ mod set_aside;
 mod share;
 mod tier;
 mod transactor;
+pub mod upgrade;
 pub mod voters;
 
 use std::ops::Range;

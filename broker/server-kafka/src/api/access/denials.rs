@@ -21,7 +21,7 @@ pub(super) fn log(
         let name = short(name);
         let principal = short(&subject.principal);
         let address = subject.address;
-        let api = api::find(api_key).map_or("", |api| api.key.name());
+        let api = api::name(api_key);
         format!("denied {operation:?} on {resource_type:?} {name:?} to {principal:?} from {address} in {api}")
     };
     if let Some(line) = limit.admit(line) {

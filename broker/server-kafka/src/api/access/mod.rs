@@ -58,7 +58,7 @@ impl Restricted {
         broker.audit.record(|| {
             let actor = audit::actor(conn, head.client_id.as_deref());
             let (resource_type, resource) = resource.type_and_name();
-            Event::new(Kind::Denial, actor, ApiKey::try_from(head.api_key).map_or("", ApiKey::name))
+            Event::new(Kind::Denial, actor, crate::api::name(head.api_key))
                 .on(&format!("{resource_type:?}"), resource)
                 .with(json!({ "operation": operation }))
                 .ended(Outcome::Failed, &chronik_client::error_name(error.code()))

@@ -3,11 +3,9 @@
 use std::time::Duration;
 
 use chronik_cluster_quorum::testing::{Node, cluster};
-use chronik_logic_data::feature_level::SECURITY_LEVEL;
 use chronik_logic_data::metadata::MetadataRecord;
 use chronik_logic_data::security::acl::{Acl, PatternType, Permission};
 use chronik_node_config::Config;
-use kafka_protocol::messages::create_acls_request::AclCreation;
 use kafka_protocol::messages::create_topics_request::CreatableTopic;
 use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
 use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
@@ -63,7 +61,7 @@ async fn every_api_denies_a_client_without_rights_in_every_version() {
         TABLE.iter().filter(|api| !UNRESTRICTED_APIS.contains(&api.key) && !FILTERING.contains(&api.key))
     {
         for (version, bodies) in samples(api, topic_id) {
-            let (mut denied, name) = (false, api.key.name());
+            let (mut denied, name) = (false, crate::api::name(api.key as i16));
             for body in bodies {
                 let counted = denials.get();
                 let call = nobody.call_raw(api.key as i16, version, body.into());
@@ -208,20 +206,6 @@ async fn a_relayed_request_is_judged_if_either_broker_has_an_authorizer() {
             assert_eq!(create_topic(&other.as_user(user), name).await, code, "{user} {name}");
         }
     }
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_controller_that_may_be_older_is_not_trusted_to_judge() {
-    let nodes = cluster::<2>().await;
-    let (controller, other) = (broker_on(&nodes[0], "1", &[]), broker_on(&nodes[1], "2", SECURED));
-    record(&controller, MetadataRecord::FeatureLevel { level: SECURITY_LEVEL - 1 }).await;
-    let admin = other.as_user("admin");
-    assert_eq!(create_topic(&admin, "a").await, 0);
-    assert_eq!(create_topic(&other, "b").await, TOPIC_DENIED);
-    assert_eq!([&controller, &other].map(|at| at.broker.metrics.authorization_denials.get()), [0, 1]);
-    let acl = AclCreation::default().with_resource_type(2).with_operation(3).with_permission_type(3);
-    let refused = admin.call(3, &CreateAclsRequest::default().with_creations(vec![acl])).await;
-    assert!(refused.results[0].error_message.as_ref().unwrap().contains("chronik cluster upgrade"));
 }
 
 #[tokio::test]

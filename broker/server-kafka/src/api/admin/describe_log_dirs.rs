@@ -10,7 +10,6 @@ use kafka_protocol::messages::{DescribeLogDirsRequest, DescribeLogDirsResponse, 
 
 use crate::api::access::{Operation, Resource};
 use crate::api::by_topic::group_by_topic;
-use crate::api::newer_versions::{LogDir, Unchanged};
 use crate::api::{Api, ApiKey, Close, Reply, Request, text};
 use crate::broker::Broker;
 
@@ -18,10 +17,10 @@ pub const API: Api =
     Api { key: ApiKey::DescribeLogDirs, min: 1, max: 5, serve: crate::api::Serve::Call(serve) };
 
 fn serve(mut request: Request) -> Result<Reply, Close> {
-    let (Unchanged(body), access) = request.open::<Unchanged<DescribeLogDirsRequest>>()?;
+    let (body, access) = request.open::<DescribeLogDirsRequest>()?;
     if let Err(e) = access.check(Operation::Describe, Resource::Cluster) {
         request.broker.metrics.error(API.key as i16, e.code());
-        return request.reply(&Unchanged(DescribeLogDirsResponse::default().with_error_code(e.code())));
+        return request.reply(&DescribeLogDirsResponse::default().with_error_code(e.code()));
     }
 
     let broker = request.broker.clone();
@@ -51,7 +50,7 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
         };
 
         let is_cordoned = broker.metadata.image().is_cordoned(broker.config.broker_id);
-        LogDir { response: DescribeLogDirsResponse::default().with_results(vec![result]), is_cordoned }
+        DescribeLogDirsResponse::default().with_results(vec![result.with_is_cordoned(is_cordoned)])
     })
 }
 

@@ -200,8 +200,8 @@ mod tests {
             ("metadata.version", 29, 2, "runs at level 33 only"),
             ("streams.version", 2, 1, "Local controller 1 only supports versions 0-1"),
             ("foo", 1, 1, "Local controller 1 does not support this feature."),
-            ("chronik.version", 2, 2, "a level cannot be lowered"),
-            ("chronik.version", 99, 1, "only supports versions 1-"),
+            ("chronik.version", 14, 2, "a level cannot be lowered"),
+            ("chronik.version", 99, 1, "only supports versions 14-"),
             ("foo", 0, 3, "not found"),
         ] {
             let response: UpdateFeaturesResponse = fixture.call(2, &ask(feature, level, upgrade_type)).await;

@@ -17,7 +17,6 @@ use serde_json::{Value, json};
 
 use super::{Change, Changes, Describe, shortened};
 use crate::api::ApiKey;
-use crate::api::newer_versions::{DeletedGroups, Markers, Unchanged};
 
 /// The function that describes an API's changes. `None` for APIs that only read, and for the routine requests of
 /// producers and consumers.
@@ -274,7 +273,7 @@ fn alter_users(
     changes.collect()
 }
 
-fn delete_groups(_: Unchanged<DeleteGroupsRequest>, DeletedGroups(response): DeletedGroups) -> Changes {
+fn delete_groups(_: DeleteGroupsRequest, response: DeleteGroupsResponse) -> Changes {
     response
         .results
         .iter()
@@ -327,9 +326,9 @@ fn delete_share_offsets(
         .collect()
 }
 
-fn write_markers(Markers(requested): Markers, response: WriteTxnMarkersResponse) -> Changes {
+fn write_markers(request: WriteTxnMarkersRequest, response: WriteTxnMarkersResponse) -> Changes {
     let commits: HashMap<_, _> =
-        requested.iter().map(|(marker, _)| (marker.producer_id.0, marker.transaction_result)).collect();
+        request.markers.iter().map(|marker| (marker.producer_id.0, marker.transaction_result)).collect();
     let mut changes = Changes::default();
     for marker in &response.markers {
         let producer = marker.producer_id.0;

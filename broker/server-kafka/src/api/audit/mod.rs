@@ -17,10 +17,9 @@ use chronik_logic_controller::{BrokerAnswer, ControllerError};
 use chronik_node_audit::{Actor, AuditLog, Event, Kind, Outcome, TEXT_CHARS_MAX};
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::ResponseHeader;
-use kafka_protocol::protocol::{Decodable, HeaderVersion, Message};
+use kafka_protocol::protocol::{Decodable, HeaderVersion};
 use serde_json::Value;
 
-use super::newer_versions::Unchanged;
 use super::{ApiKey, Frame, Reply, Request, RequestHead};
 use crate::broker::ConnectionInfo;
 
@@ -88,7 +87,7 @@ impl Change {
     }
 
     fn event(self, actor: &Actor, api: ApiKey) -> Event {
-        let event = Event::new(Kind::Change, actor.clone(), api.name());
+        let event = Event::new(Kind::Change, actor.clone(), super::name(api as i16));
         let event = event.on(self.resource_type, &self.resource).with(self.details);
         match ResponseError::try_from_code(self.code) {
             None => event,
@@ -129,13 +128,13 @@ struct Exchange {
 type Describe = fn(Exchange) -> Result<Changes>;
 
 impl Exchange {
-    fn read<Q: Decodable, R: Decodable + HeaderVersion + Message>(
+    fn read<Q: Decodable, R: Decodable + HeaderVersion>(
         mut self,
         describe: fn(Q, R) -> Changes,
     ) -> Result<Changes> {
         let _size = self.response.try_get_i32()?;
         ResponseHeader::decode(&mut self.response, R::header_version(self.version))?;
-        let Unchanged(response) = Unchanged::<R>::decode(&mut self.response, self.version)?;
+        let response = R::decode(&mut self.response, self.version)?;
         Ok(describe(Q::decode(&mut self.request, self.version)?, response))
     }
 }
@@ -189,8 +188,9 @@ impl Pending {
 
     fn record(&self, response: Option<&Frame>) {
         let actor = actor(&self.conn, self.head.client_id.as_deref());
-        let unknown_outcome =
-            |why: &str| Event::new(Kind::Change, actor.clone(), self.api.name()).ended(Outcome::Unknown, why);
+        let unknown_outcome = |why: &str| {
+            Event::new(Kind::Change, actor.clone(), super::name(self.api as i16)).ended(Outcome::Unknown, why)
+        };
 
         let response = response.map(|frame| frame.pieces.concat().into()).unwrap_or_default();
         let exchange = Exchange { version: self.head.version, request: self.body.clone(), response };

@@ -14,7 +14,7 @@ const NOT_AUDITED: &str = "Produce Fetch OffsetForLeaderEpoch Metadata ApiVersio
 #[test]
 fn every_api_is_audited_or_known_to_need_no_audit() {
     for api in TABLE {
-        let name = api.key.name();
+        let name = crate::api::name(api.key as i16);
         let reads = name.starts_with("List") || name.contains("Describe");
         let is_exempt = reads || NOT_AUDITED.split_whitespace().any(|exempt| exempt == name);
         assert_eq!(changes::of(api.key).is_none(), is_exempt, "{name}");
@@ -24,7 +24,7 @@ fn every_api_is_audited_or_known_to_need_no_audit() {
 /// The changes of a request in every version, each as `TYPE NAME DETAILS`.
 async fn check<Q: kafka_protocol::protocol::Request>(fixture: &Fixture, request: Q, expected: &[&str]) {
     let api = crate::api::find(Q::KEY).unwrap();
-    for version in api.min..=api.max.min(Q::VERSIONS.max) {
+    for version in api.min..=api.max {
         let mut body = bytes::BytesMut::new();
         request.encode(&mut body, version).unwrap();
         let response = settle(fixture.start(version, &request).await).await.unwrap().pieces.concat().into();

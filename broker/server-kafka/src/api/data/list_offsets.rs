@@ -20,7 +20,6 @@ use tokio::time::timeout_at;
 
 use crate::api::access::{Access, Operation, Resource};
 use crate::api::by_topic::group_by_topic;
-use crate::api::newer_versions::Unchanged;
 use crate::api::{Api, ApiKey, Close, ISOLATION_LEVELS, READ_COMMITTED, Reply, Request};
 use crate::broker::Broker;
 
@@ -82,12 +81,12 @@ impl VisibleEnd {
 type Entry = (TopicName, i32, ListOffsetsPartition);
 
 fn serve(mut request: Request) -> Result<Reply, Close> {
-    let (Unchanged(body), access) = request.open::<Unchanged<ListOffsetsRequest>>()?;
+    let (body, access) = request.open::<ListOffsetsRequest>()?;
     let version = request.head.version;
     let broker = request.broker.clone();
     request.later(async move {
         let topics = list(&broker, &access, body, version).await;
-        Unchanged(ListOffsetsResponse::default().with_topics(topics))
+        ListOffsetsResponse::default().with_topics(topics)
     })
 }
 

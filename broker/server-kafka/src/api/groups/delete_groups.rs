@@ -10,7 +10,6 @@ use kafka_protocol::messages::delete_groups_response::DeletableGroupResult;
 use kafka_protocol::messages::{DeleteGroupsRequest, DeleteGroupsResponse, GroupId};
 
 use crate::api::access::{Access, Operation, Resource};
-use crate::api::newer_versions::{DeletedGroups, Unchanged};
 use crate::api::{Api, ApiKey, Close, Reply, Request};
 use crate::broker::Broker;
 
@@ -20,7 +19,7 @@ pub const API: Api = Api { key: ApiKey::DeleteGroups, min: 0, max: 3, serve: cra
 const CONCURRENT_MAX: usize = 1_000;
 
 fn serve(mut request: Request) -> Result<Reply, Close> {
-    let (Unchanged(body), access) = request.open::<Unchanged<DeleteGroupsRequest>>()?;
+    let (body, access) = request.open::<DeleteGroupsRequest>()?;
     let broker = request.broker.clone();
     let mut seen = BTreeSet::new();
     let ids: Vec<_> = body.groups_names.into_iter().filter(|id| seen.insert(id.clone())).collect();
@@ -40,7 +39,7 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
             broker.metrics.error(API.key as i16, result.error_code);
             results.push(result);
         }
-        DeletedGroups(DeleteGroupsResponse::default().with_results(results))
+        DeleteGroupsResponse::default().with_results(results)
     })
 }
 

@@ -14,16 +14,18 @@ use kafka_protocol::messages::offset_commit_response::{
 use kafka_protocol::messages::{OffsetCommitRequest, OffsetCommitResponse};
 
 use crate::api::access::{Access, Operation, Resource};
-use crate::api::newer_versions::{TOPIC_IDS, WithTopicIds};
 use crate::api::{Api, ApiKey, Close, Reply, Request, name_of};
 
 pub const API: Api =
     Api { key: ApiKey::OffsetCommit, min: 2, max: 10, serve: crate::api::Serve::Call(serve) };
 
+/// From this version on, OffsetCommit and OffsetFetch have the ids of topics instead of their names (KIP-848).
+pub(super) const TOPIC_IDS: i16 = 10;
+
 /// Passes the offsets to the group coordinator, except those of partitions that do not exist or that the client may not
 /// read. The response has the results of both kinds.
 fn serve(mut request: Request) -> Result<Reply, Close> {
-    let (WithTopicIds(mut body), access) = request.open::<WithTopicIds<OffsetCommitRequest>>()?;
+    let (mut body, access) = request.open::<OffsetCommitRequest>()?;
     if let Err(e) = access.check(Operation::Read, Resource::Group(&body.group_id)) {
         request.broker.metrics.error(API.key as i16, e.code());
         let topics = body.topics.iter().map(|topic| result(topic, e.code())).collect();

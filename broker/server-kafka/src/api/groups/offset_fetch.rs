@@ -17,7 +17,7 @@ use kafka_protocol::messages::{OffsetFetchRequest, OffsetFetchResponse};
 use tokio::sync::oneshot;
 
 use crate::api::access::{Access, Operation, Resource};
-use crate::api::newer_versions::{TOPIC_IDS, WithTopicIds};
+use crate::api::groups::offset_commit::TOPIC_IDS;
 use crate::api::repeats::limit_repeats_by;
 use crate::api::{Api, ApiKey, Close, Reply, Request, name_of, text};
 use crate::broker::Broker;
@@ -30,7 +30,7 @@ const TOP_LEVEL_ERROR: i16 = 2;
 const BATCHED_FROM: i16 = 8;
 
 fn serve(mut request: Request) -> Result<Reply, Close> {
-    let (WithTopicIds(body), access) = request.open::<WithTopicIds<OffsetFetchRequest>>()?;
+    let (body, access) = request.open::<OffsetFetchRequest>()?;
     let version = request.head.version;
     let stable = body.require_stable;
     let may_be_outdated = body.unknown_tagged_fields.contains_key(&OUTDATED_OFFSETS_TAG);

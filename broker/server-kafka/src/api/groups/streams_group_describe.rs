@@ -1,7 +1,8 @@
 //! StreamsGroupDescribe (89): describes streams groups, with their topology, and each member's current and target tasks (KIP-1071).
 
 use chronik_base_protocol::wire::streams::{
-    DescribeRequest, DescribeResponse, DescribedGroup, DescribedSubtopology,
+    DescribeRequest, DescribeResponse, DescribedGroup, DescribedSubtopology, SubtopologyTopics,
+    subtopologies_of,
 };
 use chronik_cluster_coordinators::coordinator;
 use chronik_logic_controller::ControllerError;
@@ -25,11 +26,11 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
     request.later(async move {
         let mut groups = Vec::with_capacity(body.group_ids.len());
         for id in &limit_repeats(body.group_ids) {
-            let mut group = describe(&broker, &access, id).await.unwrap_or_else(|e| DescribedGroup {
-                group_id: id.clone(),
-                error_code: e.code.code(),
-                error_message: Some(text(e.message)),
-                ..DescribedGroup::default()
+            let mut group = describe(&broker, &access, id).await.unwrap_or_else(|e| {
+                DescribedGroup::default()
+                    .with_group_id(id.clone())
+                    .with_error_code(e.code.code())
+                    .with_error_message(Some(text(e.message)))
             });
             broker.metrics.error(API.key as i16, group.error_code);
 
@@ -42,7 +43,7 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
             }
             groups.push(group);
         }
-        DescribeResponse { throttle_time_ms: 0, groups }
+        DescribeResponse::default().with_groups(groups)
     })
 }
 
@@ -62,7 +63,7 @@ async fn describe(
     });
     let group = answered.await.map_err(|e| ControllerError::new(e, e.to_string()))?;
 
-    for topic in group.subtopologies().flat_map(DescribedSubtopology::topics) {
+    for topic in subtopologies_of(&group).flat_map(DescribedSubtopology::topics) {
         access.require(Operation::Describe, Resource::Topic(topic))?;
     }
     Ok(group)

@@ -6,13 +6,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chronik_base_protocol::wire::streams::{
-    HeartbeatRequest, HeartbeatResponse, Status, Subtopology, status,
+    HeartbeatRequest, HeartbeatResponse, Status, Subtopology, SubtopologyTopics, status,
 };
 use chronik_cluster_coordinators::coordinator;
-use chronik_logic_controller::require_level;
 use chronik_logic_controller::{ControllerError, check_topic_name};
 use chronik_logic_coordinators::group::{Answer, Call, StreamsAnswer};
-use chronik_logic_data::feature_level::STREAMS_GROUPS_LEVEL;
 use chronik_logic_data::internal_topics::INTERNAL_TOPICS;
 use chronik_logic_data::metadata::MetadataImage;
 use chronik_logic_data::metadata::config::groups::streams_protocol;
@@ -59,12 +57,13 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
 }
 
 pub(super) fn check_enabled(image: &MetadataImage) -> Result<(), ControllerError> {
-    let unsupported = |why: String| ControllerError::new(ResponseError::UnsupportedVersion, why);
-    require_level(image, STREAMS_GROUPS_LEVEL, "A streams group").map_err(|e| unsupported(e.message))?;
     if streams_protocol(image) {
         return Ok(());
     }
-    Err(unsupported("group.coordinator.rebalance.protocols does not include streams.".to_owned()))
+    Err(ControllerError::new(
+        ResponseError::UnsupportedVersion,
+        "group.coordinator.rebalance.protocols does not include streams.",
+    ))
 }
 
 /// A member needs Read on its group, and Describe on all topics that its topology names. These must be topics for applications.
@@ -88,7 +87,7 @@ fn authorize(access: &Access, body: &HeartbeatRequest) -> Result<(), ControllerE
 
 fn rejected(broker: &Broker, e: ControllerError) -> HeartbeatResponse {
     let (error_code, error_message) = broker.error_fields(API.key, Err(e));
-    HeartbeatResponse { error_code, error_message, ..StreamsAnswer::blank() }
+    StreamsAnswer::blank().with_error_code(error_code).with_error_message(error_message)
 }
 
 /// An application ends when it hears of missing source topics or of wrong partition counts. So it hears of them only if the
@@ -102,6 +101,7 @@ async fn confirm_fatal_status(broker: &Arc<Broker>, response: &mut HeartbeatResp
     if !matches!(refreshed, Ok(Ok(()))) || broker.metadata.image().offset() != metadata_offset {
         let status_detail =
             text(format!("The coordinator's metadata may be outdated. By it: {}", fatal.status_detail));
-        *fatal = Status { status_code: status::ASSIGNMENT_DELAYED, status_detail };
+        *fatal =
+            Status::default().with_status_code(status::ASSIGNMENT_DELAYED).with_status_detail(status_detail);
     }
 }

@@ -396,7 +396,6 @@ async fn a_joining_member_holds_no_permit_while_it_waits() {
     assert_eq!(answered.error_code, NOT_COORDINATOR);
 }
 
-/// The codec crate lacks version 10 of these requests.
 #[tokio::test]
 async fn since_version_10_topics_have_ids_instead_of_names() {
     let fixture = fixture().await;

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use kafka_protocol::messages::{ApiVersionsResponse, ProduceResponse};
 use kafka_protocol::protocol::Decodable;
 
-use crate::api::{ApiKey, Frame, RequestHead, Unchanged, is_served};
+use crate::api::{ApiKey, Frame, RequestHead, is_served};
 
 /// The first version whose response has the field.
 fn first_version(api: ApiKey) -> i16 {
@@ -24,7 +24,7 @@ fn first_version(api: ApiKey) -> i16 {
 
 /// The position of a response's body: after the size, the correlation id and, in flexible versions, an empty list of tags.
 fn body_start(api: ApiKey, version: i16) -> usize {
-    8 + usize::from(api.has_flexible_response_header(version))
+    8 + usize::from(api.response_header_version(version) > 0)
 }
 
 pub fn milliseconds(pause: Duration) -> i32 {
@@ -55,8 +55,8 @@ pub fn write(api: ApiKey, head: &RequestHead, mut frame: Frame, pause: Duration)
             return head.frame(&response.with_throttle_time_ms(ms)).ok();
         }
         ApiKey::ApiVersions => {
-            let Unchanged(response) = Unchanged::<ApiVersionsResponse>::decode(&mut body, version).ok()?;
-            return head.frame(&Unchanged(response.with_throttle_time_ms(ms))).ok();
+            let response = ApiVersionsResponse::decode(&mut body, version).ok()?;
+            return head.frame(&response.with_throttle_time_ms(ms)).ok();
         }
         // The field follows the error code.
         ApiKey::OffsetDelete => start + 2,

@@ -2,9 +2,8 @@
 
 use std::sync::Arc;
 
+use chronik_logic_controller::ControllerError;
 use chronik_logic_controller::security::acls::{create_acls, delete_acls};
-use chronik_logic_controller::{ControllerError, require_level};
-use chronik_logic_data::feature_level::SECURITY_LEVEL;
 use chronik_logic_data::metadata::{MetadataImage, MetadataRecord};
 use chronik_logic_data::security::acl::{ANY, Acl, Filter, PatternFilter, Permission, ResourceType};
 use kafka_protocol::error::ResponseError;
@@ -45,16 +44,7 @@ fn admit(request: &Request, access: &Access, operation: Operation) -> Result<(),
     if standing(request).is_none() {
         return Err(ControllerError::new(ResponseError::SecurityDisabled, "No Authorizer is configured."));
     }
-    access.require(operation, Resource::Cluster)?;
-    match operation {
-        Operation::Describe => Ok(()),
-        _ => require_level(&request.broker.metadata.image(), SECURITY_LEVEL, "Changing ACLs"),
-    }
-}
-
-/// Whether this broker refuses every change of ACLs, so that the request need not be relayed.
-pub(crate) fn is_refused(request: &Request) -> bool {
-    standing(request).is_none() || request.broker.metadata.image().feature_level() < SECURITY_LEVEL
+    access.require(operation, Resource::Cluster)
 }
 
 fn describe(mut request: Request) -> Result<Reply, Close> {

@@ -1,8 +1,7 @@
 //! AlterClientQuotas (49): sets and removes quotas (KIP-546).
 
+use chronik_logic_controller::Intent;
 use chronik_logic_controller::security::quotas::{Change, alter};
-use chronik_logic_controller::{Intent, require_level};
-use chronik_logic_data::feature_level::SECURITY_LEVEL;
 use kafka_protocol::messages::alter_client_quotas_request::EntryData as Entry;
 use kafka_protocol::messages::alter_client_quotas_response::{EntityData, EntryData};
 use kafka_protocol::messages::{AlterClientQuotasRequest, AlterClientQuotasResponse};
@@ -17,9 +16,7 @@ pub const API: Api =
 fn serve(mut request: Request) -> Result<Reply, Close> {
     let (body, access) = request.open::<AlterClientQuotasRequest>()?;
     let broker = request.broker.clone();
-    let allowed = access
-        .require(Operation::AlterConfigs, Resource::Cluster)
-        .and_then(|()| require_level(&broker.metadata.image(), SECURITY_LEVEL, "Changing quotas"));
+    let allowed = access.require(Operation::AlterConfigs, Resource::Cluster);
 
     request.later(async move {
         let changes: Vec<Change> = body.entries.iter().map(change).collect();

@@ -12,7 +12,7 @@ use kafka_protocol::messages::alter_share_group_offsets_response::{
 };
 use kafka_protocol::messages::{AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsResponse};
 
-use super::{admit, check_empty, failed};
+use super::{check_empty, failed};
 use crate::api::access::{Access, Operation, Resource};
 use crate::api::{Api, ApiKey, Close, Reply, Request, Serve};
 use crate::broker::Broker;
@@ -35,7 +35,7 @@ async fn alter(
     access: &Access,
     body: AlterShareGroupOffsetsRequest,
 ) -> Result<Vec<Topic>, ControllerError> {
-    admit(broker, access, Operation::Read, &body.group_id)?;
+    access.require(Operation::Read, Resource::Group(&body.group_id))?;
     check_empty(broker, &body.group_id, ShareChange::AlterOffsets).await?;
 
     let image = broker.metadata.image();

@@ -8,7 +8,7 @@ use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::delete_share_group_offsets_response::DeleteShareGroupOffsetsResponseTopic as Topic;
 use kafka_protocol::messages::{DeleteShareGroupOffsetsRequest, DeleteShareGroupOffsetsResponse};
 
-use super::{admit, check_empty, failed};
+use super::{check_empty, failed};
 use crate::api::access::{Access, Operation, Resource};
 use crate::api::{Api, ApiKey, Close, Reply, Request, Serve};
 use crate::broker::Broker;
@@ -32,7 +32,7 @@ async fn delete(
     access: &Access,
     body: DeleteShareGroupOffsetsRequest,
 ) -> Result<Vec<Topic>, ControllerError> {
-    admit(broker, access, Operation::Delete, &body.group_id)?;
+    access.require(Operation::Delete, Resource::Group(&body.group_id))?;
     check_empty(broker, &body.group_id, ShareChange::DeleteOffsets).await?;
 
     let image = broker.metadata.image();

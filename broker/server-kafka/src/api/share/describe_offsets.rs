@@ -19,11 +19,10 @@ use kafka_protocol::messages::{
     DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsResponse, TopicName,
 };
 
-use super::wire::WithLags;
-use super::{admit, failed};
+use super::failed;
 use crate::api::access::{Access, Operation, Resource};
 use crate::api::repeats::limit_repeats_by;
-use crate::api::{Api, ApiKey, Close, Reply, Request, Serve, Unchanged, name_of};
+use crate::api::{Api, ApiKey, Close, Reply, Request, Serve, name_of};
 use crate::broker::Broker;
 use crate::monitoring::lag::offsets;
 
@@ -31,7 +30,7 @@ pub const API: Api =
     Api { key: ApiKey::DescribeShareGroupOffsets, min: 0, max: 1, serve: Serve::Call(serve) };
 
 fn serve(mut request: Request) -> Result<Reply, Close> {
-    let (Unchanged(body), access) = request.open::<Unchanged<DescribeShareGroupOffsetsRequest>>()?;
+    let (body, access) = request.open::<DescribeShareGroupOffsetsRequest>()?;
     let broker = request.broker.clone();
     request.later(async move {
         let may_be_outdated = body.unknown_tagged_fields.contains_key(&OUTDATED_OFFSETS_TAG);
@@ -51,8 +50,12 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
             groups.push(group);
         }
 
-        let lags = lags(&broker, found).await;
-        WithLags(DescribeShareGroupOffsetsResponse::default().with_groups(groups), lags)
+        let topics = groups.iter_mut().flat_map(|group| &mut group.topics);
+        for (partition, lag) in topics.flat_map(|topic| &mut topic.partitions).zip(lags(&broker, found).await)
+        {
+            partition.lag = lag;
+        }
+        DescribeShareGroupOffsetsResponse::default().with_groups(groups)
     })
 }
 
@@ -87,7 +90,7 @@ async fn describe(
     requested: RequestedGroup,
     found: &mut Vec<Option<Progress>>,
 ) -> Result<Vec<Topic>, ControllerError> {
-    admit(broker, access, Operation::Describe, &requested.group_id)?;
+    access.require(Operation::Describe, Resource::Group(&requested.group_id))?;
     if requested.group_id.is_empty() {
         return Err(failed(ResponseError::InvalidGroupId));
     }

@@ -8,13 +8,11 @@ pub(super) mod share_acknowledge;
 pub(super) mod share_fetch;
 pub(super) mod share_group_describe;
 pub(super) mod share_group_heartbeat;
-mod wire;
 
 use chronik_base_protocol::ids::{TopicId, TopicIdPartition, Uuid};
 use chronik_cluster_coordinators::coordinator;
 use chronik_logic_controller::ControllerError;
 use chronik_logic_coordinators::group::{Answer, Call, ShareChange};
-use chronik_logic_coordinators::share::config::is_enabled;
 use chronik_logic_coordinators::share::session::SessionKey;
 use chronik_logic_coordinators::share::state::StateRequest;
 use chronik_logic_data::metadata::MetadataImage;
@@ -38,18 +36,8 @@ fn id_of(topic_id: Uuid, partition: i32) -> TopicIdPartition {
     TopicIdPartition { topic_id: TopicId(topic_id), partition }
 }
 
-/// Checks that the cluster has share groups, and that the client may do this with the group.
-fn admit(broker: &Broker, access: &Access, operation: Operation, group: &str) -> Result<(), ControllerError> {
-    if !is_enabled(&broker.metadata.image()) {
-        let why = "Share groups need feature level 10. Run `chronik cluster upgrade`.";
-        return Err(ControllerError::new(ResponseError::UnsupportedVersion, why));
-    }
-    access.require(operation, Resource::Group(group))
-}
-
-/// Like [`admit`], for the request of a member. Returns the key of the member's session.
+/// Checks that the client may read the group as this member. Returns the key of the member's session.
 fn admit_member(
-    broker: &Broker,
     access: &Access,
     group: Option<&GroupId>,
     member: Option<&StrBytes>,
@@ -58,7 +46,7 @@ fn admit_member(
         ControllerError::new(ResponseError::InvalidRequest, format!("Invalid {what} id in the request."))
     };
     let group = group.filter(|id| i16::try_from(id.len()).is_ok()).ok_or_else(|| invalid("group"))?;
-    admit(broker, access, Operation::Read, group)?;
+    access.require(Operation::Read, Resource::Group(group))?;
     let member = member
         .filter(|id| (1..=MEMBER_ID_MAX).contains(&id.chars().count()))
         .ok_or_else(|| invalid("member"))?;

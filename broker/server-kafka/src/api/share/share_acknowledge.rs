@@ -10,7 +10,6 @@ use kafka_protocol::messages::share_acknowledge_response::{
 use kafka_protocol::messages::{ShareAcknowledgeRequest, ShareAcknowledgeResponse};
 
 use super::acknowledgements::{Applied, Batch, Confirmed};
-use super::wire::{Acknowledged, WithModes};
 use super::{admit_member, failed, id_of};
 use crate::api::by_topic::group_by_topic;
 use crate::api::leader_hint::{NO_HINT, current_leader_by_id, endpoints};
@@ -20,8 +19,7 @@ use crate::broker::Broker;
 pub const API: Api = Api { key: ApiKey::ShareAcknowledge, min: 1, max: 2, serve: Serve::Call(serve) };
 
 fn serve(mut request: Request) -> Result<Reply, Close> {
-    let (WithModes { request: body, renews, .. }, access) =
-        request.open::<WithModes<ShareAcknowledgeRequest>>()?;
+    let (body, access) = request.open::<ShareAcknowledgeRequest>()?;
     let broker = request.broker.clone();
     let key = match admit(&broker, &access, &body) {
         Ok(key) => key,
@@ -29,12 +27,12 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
             let (code, message) = broker.error_fields(API.key, Err(e));
             let response =
                 ShareAcknowledgeResponse::default().with_error_code(code).with_error_message(message);
-            return request.reply(&Acknowledged(response, 0));
+            return request.reply(&response);
         }
     };
 
     let config = ShareConfig::of(&broker.metadata.image(), &key.group);
-    let applied = Applied::new(&broker, &access, &key, &config, renews, acknowledgements(&body));
+    let applied = Applied::new(&broker, &access, &key, &config, body.is_renew_ack, acknowledgements(&body));
     // Closed after the acknowledgements, because it releases the records that the member still has.
     if body.share_session_epoch == CLOSE {
         broker.shares.close(&key);
@@ -44,7 +42,7 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
     // No permit is needed: the number of members and connections limits these requests.
     request.later_without_permit(async move {
         let results = applied.confirmed().await;
-        Acknowledged(compose(&broker, &listener, results), config.lock_ms)
+        compose(&broker, &listener, results).with_acquisition_lock_timeout_ms(config.lock_ms)
     })
 }
 
@@ -54,7 +52,7 @@ fn admit(
     access: &Access,
     body: &ShareAcknowledgeRequest,
 ) -> Result<SessionKey, ControllerError> {
-    let key = admit_member(broker, access, body.group_id.as_ref(), body.member_id.as_ref())?;
+    let key = admit_member(access, body.group_id.as_ref(), body.member_id.as_ref())?;
     broker.shares.sessions().next(&key, body.share_session_epoch).map_err(failed)?;
     Ok(key)
 }

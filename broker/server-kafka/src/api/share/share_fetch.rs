@@ -27,12 +27,11 @@ use tokio::time::Instant;
 
 use self::acquire::{Fetch, Results};
 use super::acknowledgements::{Applied, Batch, Confirmed};
-use super::wire::WithModes;
 use super::{admit_member, failed, id_of};
 use crate::api::by_topic::group_by_topic;
 use crate::api::leader_hint::{NO_HINT, current_leader_by_id, endpoints};
 use crate::api::quota::Account;
-use crate::api::{Access, Api, ApiKey, Close, Reply, Request, Serve, Unchanged};
+use crate::api::{Access, Api, ApiKey, Close, Reply, Request, Serve};
 use crate::broker::Broker;
 
 pub const API: Api = Api { key: ApiKey::ShareFetch, min: 1, max: 2, serve: Serve::Call(serve) };
@@ -43,18 +42,17 @@ const STRICT: i8 = 1;
 /// Updates the session and applies the acknowledgements at once. The returned future waits until the acknowledgements are
 /// stored, and then acquires records.
 fn serve(mut request: Request) -> Result<Reply, Close> {
-    let (decoded, access) = request.open::<WithModes<ShareFetchRequest>>()?;
-    let WithModes { request: body, renews, .. } = &decoded;
+    let (body, access) = request.open::<ShareFetchRequest>()?;
     let max_wait = Duration::from_millis(u64::try_from(body.max_wait_ms).unwrap_or(0));
     let deadline = Instant::from_std(request.received + max_wait);
-    let (key, SessionPartitions { all, added }) = match admit(&request, &access, &decoded) {
+    let (key, SessionPartitions { all, added }) = match admit(&request, &access, &body) {
         Ok(admitted) => admitted,
         Err(e) => return reject(request, e, deadline),
     };
 
     let broker = request.broker.clone();
     let config = ShareConfig::of(&broker.metadata.image(), &key.group);
-    let applied = Applied::new(&broker, &access, &key, &config, *renews, acknowledgements(body));
+    let applied = Applied::new(&broker, &access, &key, &config, body.is_renew_ack, acknowledgements(&body));
     // The session is closed after the acknowledgements, because closing releases the records that the member still has.
     let closes = body.share_session_epoch == CLOSE;
     if closes {
@@ -65,15 +63,15 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
     broker.shares.revalidate(&key.group, &added);
 
     let account = Account::of(&request);
-    let max_bytes = max_bytes(&broker, account.as_ref(), body);
+    let max_bytes = max_bytes(&broker, account.as_ref(), &body);
     let lock_ms = config.lock_ms;
     let mut fetch = Fetch {
-        demand: demand(&key, &decoded),
+        demand: demand(&key, &body),
         key,
         config,
         access,
         // A request that closes its session or renews locks only acknowledges.
-        partitions: if closes || *renews { Vec::new() } else { all },
+        partitions: if closes || body.is_renew_ack { Vec::new() } else { all },
         // Whole batches rarely fill the limit, so half of it is enough to respond.
         min_bytes: usize::try_from(body.min_bytes).unwrap_or(0).min(max_bytes / 2),
         max_bytes,
@@ -98,7 +96,7 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
 
         let response =
             compose(&broker, &listener, fetched, acknowledged).with_acquisition_lock_timeout_ms(lock_ms);
-        let mut frame = responder.respond(&Unchanged(response))?;
+        let mut frame = responder.respond(&response)?;
         if let Some(memory) = memory {
             memory.attach_to(&mut frame.pieces);
         }
@@ -110,13 +108,12 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
 fn admit(
     request: &Request,
     access: &Access,
-    decoded: &WithModes<ShareFetchRequest>,
+    body: &ShareFetchRequest,
 ) -> Result<(SessionKey, SessionPartitions), ControllerError> {
-    let body = &decoded.request;
-    let key = admit_member(&request.broker, access, body.group_id.as_ref(), body.member_id.as_ref())?;
-    check(body, decoded.renews)?;
+    let key = admit_member(access, body.group_id.as_ref(), body.member_id.as_ref())?;
+    check(body)?;
     let partitions = update_session(request, &key, body).map_err(failed)?;
-    if !(0..=STRICT).contains(&decoded.acquire_mode) {
+    if !(0..=STRICT).contains(&body.share_acquire_mode) {
         return Err(ControllerError::new(ResponseError::InvalidRequest, "The acquire mode is unknown."));
     }
     Ok((key, partitions))
@@ -130,7 +127,7 @@ fn reject(request: Request, error: ControllerError, deadline: Instant) -> Result
         if is_delayed {
             tokio::time::sleep_until(deadline).await;
         }
-        Unchanged(ShareFetchResponse::default().with_error_code(code).with_error_message(message))
+        ShareFetchResponse::default().with_error_code(code).with_error_message(message)
     })
 }
 
@@ -153,12 +150,12 @@ fn max_bytes(broker: &Broker, account: Option<&Account>, body: &ShareFetchReques
     client_bytes.min(broker.config.fetch_bytes_max)
 }
 
-fn demand(key: &SessionKey, decoded: &WithModes<ShareFetchRequest>) -> Demand {
+fn demand(key: &SessionKey, body: &ShareFetchRequest) -> Demand {
     Demand {
         member: key.member.as_str().into(),
-        records: decoded.request.max_records.into(),
-        is_strict: decoded.acquire_mode == STRICT,
-        range_size: decoded.request.batch_size.into(),
+        records: body.max_records.into(),
+        is_strict: body.share_acquire_mode == STRICT,
+        range_size: body.batch_size.into(),
     }
 }
 
@@ -169,10 +166,12 @@ fn include(fetched: &mut Results, partitions: impl IntoIterator<Item = TopicIdPa
     }
 }
 
-fn check(body: &ShareFetchRequest, renews: bool) -> Result<(), ControllerError> {
+fn check(body: &ShareFetchRequest) -> Result<(), ControllerError> {
     let acknowledges =
         body.topics.iter().flat_map(|topic| &topic.partitions).any(|p| !p.acknowledgement_batches.is_empty());
-    let why = if renews && [body.max_bytes, body.min_bytes, body.max_records, body.max_wait_ms] != [0; 4] {
+    let why = if body.is_renew_ack
+        && [body.max_bytes, body.min_bytes, body.max_records, body.max_wait_ms] != [0; 4]
+    {
         "A request that renews locks must set MaxBytes, MinBytes, MaxRecords and MaxWaitMs to 0."
     } else if acknowledges && body.share_session_epoch == OPEN {
         "A request that opens a share session must not contain acknowledgements."

@@ -6,7 +6,7 @@ use chronik_logic_coordinators::group::{Answer, Call};
 use kafka_protocol::messages::share_group_describe_response::DescribedGroup;
 use kafka_protocol::messages::{GroupId, ShareGroupDescribeRequest, ShareGroupDescribeResponse};
 
-use super::{admit, failed};
+use super::failed;
 use crate::api::access::{Access, Operation, Resource};
 use crate::api::repeats::limit_repeats;
 use crate::api::{Api, ApiKey, Close, Reply, Request, Serve};
@@ -38,7 +38,7 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
 }
 
 async fn describe(broker: &Broker, access: &Access, id: &GroupId) -> Result<DescribedGroup, ControllerError> {
-    admit(broker, access, Operation::Describe, id)?;
+    access.require(Operation::Describe, Resource::Group(id))?;
     let answered =
         coordinator::answer(broker.groups.call(id, Call::ShareGroupDescribe(id.clone())), |answer| {
             match answer {

@@ -26,7 +26,7 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
     let (body, access) = request.open::<ShareGroupHeartbeatRequest>()?;
     let broker = request.broker.clone();
     let caller = caller_of(&request, &access);
-    let called = authorize(&broker, &access, &body).map(|group| {
+    let called = authorize(&access, &body).map(|group| {
         let pending = broker.groups.call(&group, Call::ShareGroupHeartbeat(body, caller));
         (group, pending)
     });
@@ -44,12 +44,8 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
 }
 
 /// Checks the member, and its right to describe the topics that it subscribes to. Returns the id of its group.
-fn authorize(
-    broker: &Broker,
-    access: &Access,
-    body: &ShareGroupHeartbeatRequest,
-) -> Result<String, ControllerError> {
-    let key = admit_member(broker, access, Some(&body.group_id), Some(&body.member_id))?;
+fn authorize(access: &Access, body: &ShareGroupHeartbeatRequest) -> Result<String, ControllerError> {
+    let key = admit_member(access, Some(&body.group_id), Some(&body.member_id))?;
     for topic in body.subscribed_topic_names.iter().flatten() {
         access.require(Operation::Describe, Resource::Topic(topic))?;
     }

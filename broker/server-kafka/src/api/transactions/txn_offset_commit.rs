@@ -25,7 +25,6 @@ use uuid::Uuid;
 
 use crate::api::access::{Access, Operation, Resource};
 use crate::api::groups::offset_commit::{add_rejected, readable};
-use crate::api::newer_versions::{TXN_TOPIC_IDS, TxnOffsetResults, TxnOffsets};
 use crate::api::{Api, ApiKey, Close, Reply, Request, name_of, text};
 use crate::broker::Broker;
 
@@ -38,15 +37,17 @@ const KNOWS_LOADING: i16 = 2;
 const KNOWS_ABORTABLE: i16 = 4;
 /// From this version on, the group's partition is added to the transaction.
 const ADDS_FROM: i16 = 5;
+/// From this version on, topics have ids instead of names (KIP-1319).
+const TOPIC_IDS: i16 = 6;
 
 /// Commits the offsets, except those of partitions that do not exist or that the client may not read. The response has the
 /// results of both kinds.
 fn serve(mut request: Request) -> Result<Reply, Close> {
-    // From `TXN_TOPIC_IDS` on, a request has topic ids in place of names. The commit works with names, and `ids` turns them
-    // back into ids for the response.
-    let (TxnOffsets(mut body, ids), access) = request.open()?;
+    let (mut body, access) = request.open::<TxnOffsetCommitRequest>()?;
     let image = request.broker.metadata.image();
-    let ids = name_topics(&image, &mut body.topics, ids);
+    let version = request.head.version;
+    // The commit works with names, and `ids` turns them back into ids for the response.
+    let ids = if version >= TOPIC_IDS { name_topics(&image, &mut body.topics) } else { HashMap::new() };
 
     let admitted = access
         .check(Operation::Write, Resource::TransactionalId(&body.transactional_id))
@@ -54,11 +55,10 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
     if let Err(e) = admitted {
         request.broker.metrics.error(API.key as i16, e.code());
         let topics = body.topics.iter().map(|topic| result(topic, e.code())).collect();
-        return request.reply(&TxnOffsetResults(TxnOffsetCommitResponse::default().with_topics(topics), ids));
+        return request.reply(&with_ids(TxnOffsetCommitResponse::default().with_topics(topics), &ids));
     }
 
-    let version = request.head.version;
-    let unknown = take_unknown(&access, &image, &mut body.topics, version >= TXN_TOPIC_IDS);
+    let unknown = take_unknown(&access, &image, &mut body.topics, version >= TOPIC_IDS);
     let broker = request.broker.clone();
 
     request.later(async move {
@@ -83,23 +83,33 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
             }
             broker.metrics.error(API.key as i16, partition.error_code);
         }
-        TxnOffsetResults(response, ids)
+        with_ids(response, &ids)
     })
 }
 
-/// Fills in the names of the topics with these ids, and returns the id of each name. An unknown id gets a name that no
+/// Fills in the names of the topics from their ids, and returns the id of each name. An unknown id gets a name that no
 /// topic can have.
 fn name_topics(
     image: &MetadataImage,
     topics: &mut [TxnOffsetCommitRequestTopic],
-    ids: Vec<Uuid>,
 ) -> HashMap<TopicName, Uuid> {
-    let named = topics.iter_mut().zip(ids).map(|(topic, id)| {
+    let named = topics.iter_mut().map(|topic| {
+        let id = topic.topic_id;
         let known = Some(name_of(image, id)).filter(|name| !name.is_empty());
         topic.name = known.unwrap_or_else(|| TopicName(text(format!("<{id}>"))));
         (topic.name.clone(), id)
     });
     named.collect()
+}
+
+fn with_ids(
+    mut response: TxnOffsetCommitResponse,
+    ids: &HashMap<TopicName, Uuid>,
+) -> TxnOffsetCommitResponse {
+    for topic in &mut response.topics {
+        topic.topic_id = ids.get(&topic.name).copied().unwrap_or_default();
+    }
+    response
 }
 
 async fn commit(

@@ -12,11 +12,10 @@ use kafka_protocol::messages::write_txn_markers_request::WritableTxnMarker;
 use kafka_protocol::messages::write_txn_markers_response::{
     WritableTxnMarkerPartitionResult, WritableTxnMarkerResult, WritableTxnMarkerTopicResult,
 };
-use kafka_protocol::messages::{TopicName, WriteTxnMarkersResponse};
+use kafka_protocol::messages::{TopicName, WriteTxnMarkersRequest, WriteTxnMarkersResponse};
 
 use crate::api::access::{Operation, Resource};
 use crate::api::by_topic::group_by_topic;
-use crate::api::newer_versions::{Markers, Unchanged};
 use crate::api::{Api, ApiKey, Close, Reply, Request};
 use crate::broker::Broker;
 
@@ -34,7 +33,7 @@ struct Written {
 }
 
 fn serve(mut request: Request) -> Result<Reply, Close> {
-    let (Markers(requested), access) = request.open()?;
+    let (body, access) = request.open::<WriteTxnMarkersRequest>()?;
     // Alter suffices, because administrators abort hanging transactions with this API (KIP-1037).
     let admitted = if access.allows(Operation::Alter, Resource::Cluster) {
         Ok(())
@@ -47,10 +46,10 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
         let image = broker.metadata.image();
         // All markers are appended before the first wait, so that they share a flush.
         let mut written: BTreeMap<ProducerId, Vec<Written>> = BTreeMap::new();
-        for (marker, transaction_version) in requested {
+        for marker in body.markers {
             // The markers of a producer share one result.
             let producer_id = ProducerId(marker.producer_id.0);
-            let write = write(&broker, admitted, &image, marker, transaction_version);
+            let write = write(&broker, admitted, &image, marker);
             written.entry(producer_id).or_default().extend(write);
         }
 
@@ -58,7 +57,7 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
         for (producer_id, partitions) in written.into_iter().filter(|(_, written)| !written.is_empty()) {
             markers.push(result(&broker, producer_id, partitions).await);
         }
-        Unchanged(WriteTxnMarkersResponse::default().with_markers(markers))
+        WriteTxnMarkersResponse::default().with_markers(markers)
     })
 }
 
@@ -86,7 +85,6 @@ fn write(
     admitted: Result<(), ResponseError>,
     image: &MetadataImage,
     requested: WritableTxnMarker,
-    transaction_version: i8,
 ) -> Vec<Written> {
     let marker = EndMarker {
         producer_id: ProducerId(requested.producer_id.0),
@@ -94,7 +92,7 @@ fn write(
         coordinator_epoch: requested.coordinator_epoch,
         commit: requested.transaction_result,
     };
-    let has_own_epoch = transaction_version >= OWN_EPOCHS;
+    let has_own_epoch = requested.transaction_version >= OWN_EPOCHS;
     let entries = requested.topics.iter().flat_map(|topic| {
         topic.partition_indexes.iter().map(|partition| (topic.name.clone(), *partition, ()))
     });
@@ -148,8 +146,7 @@ mod tests {
         response.markers.iter().map(|marker| marker.topics.iter().map(of).collect()).collect()
     }
 
-    /// Writes a marker to partition 0 of "a" with version 2 of the request, which the codec crate lacks.
-    /// Returns its error.
+    /// Writes a marker to partition 0 of "a" with version 2 of the request. Returns its error.
     async fn code_of(fixture: &Fixture, epoch: i16, transaction_version: i8) -> i16 {
         let mut body = BytesMut::new();
         body.put_u8(2);

@@ -52,9 +52,7 @@ impl Client {
             .with_request_api_version(version)
             .with_correlation_id(self.sent);
         self.sent += 1;
-        // The codec lacks the APIs of streams groups, which are flexible.
-        let known = kafka_protocol::messages::ApiKey::try_from(api as i16);
-        let header = encoded(&header, known.map_or(2, |api| api.request_header_version(version)));
+        let header = encoded(&header, api.request_header_version(version));
         [&((header.len() + body.len()) as i32).to_be_bytes(), &header[..], body].concat()
     }
 

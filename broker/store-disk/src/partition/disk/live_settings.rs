@@ -20,7 +20,6 @@ pub struct LiveSettings {
     pub bypass: BypassMode,
     /// `None` if it is not set, and follows the disk.
     pub bypass_bytes_min: Option<u64>,
-    pub feature_level: u16,
     pub has_had_link: bool,
     pub spared_records: Option<SparedRecords>,
 }
@@ -35,7 +34,6 @@ impl LiveSettings {
     pub fn of(image: &MetadataImage) -> LiveSettings {
         let (bypass_bytes, bypass_bytes_source) = settings::WAL_BYPASS_BYTES.get_from(image, |_| true);
         LiveSettings {
-            feature_level: image.feature_level(),
             has_had_link: image.next_producer_id() >= chronik_logic_data::log::LINKED_PRODUCER_IDS,
             spared_records: image.tier().spared_records(),
             bypass: settings::WAL_BYPASS.get(image),

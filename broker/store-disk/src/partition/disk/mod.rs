@@ -19,7 +19,6 @@ use arc_swap::ArcSwap;
 use chronik_base_protocol::ids::Offset;
 use chronik_base_threads::throttle::StopSignal;
 use chronik_logic_data::clock::Now;
-use chronik_logic_data::feature_level::BYPASS_LEVEL;
 use chronik_logic_data::flow::bypass::{
     AwaitedBy, BypassMode, Conditions, QuietRuns, RUN_BYTES_USUAL, bypasses,
 };
@@ -120,12 +119,7 @@ impl Disk {
     }
 
     pub(crate) fn set_live(&self, live: LiveSettings) {
-        if live.feature_level >= BYPASS_LEVEL {
-            self.wal.allow_bypass();
-        }
-
-        let could_gain =
-            live.feature_level >= BYPASS_LEVEL && live.bypass != BypassMode::Never && !self.has_wal_device;
+        let could_gain = live.bypass != BypassMode::Never && !self.has_wal_device;
         self.wal.signals().set_fixed_threshold(live.bypass_bytes_min.is_some() || !could_gain);
         self.fixed_bypass_bytes.store(live.bypass_bytes_min.unwrap_or(0), Ordering::Relaxed);
         self.live.store(Arc::new(live));
@@ -166,9 +160,7 @@ impl Disk {
             lacks_bandwidth: self.lowered_bypass_bytes().is_some()
                 || (!self.has_wal_device && self.wal.signals().lacks_bandwidth()),
         };
-        self.wal.allows_bypass()
-            && !self.bypass_threads.is_stopped()
-            && bypasses(bytes, awaited_by, conditions)
+        !self.bypass_threads.is_stopped() && bypasses(bytes, awaited_by, conditions)
     }
 
     /// Whether the segments get a high rate, and their device is known to flush fast.

@@ -4,13 +4,10 @@
 //! are removed. A *fenced* partition is not served by this broker. An *early acknowledgement* is a response that a producer gets
 //! before its records are committed.
 
-use std::sync::atomic::Ordering;
-
 use bytes::Bytes;
 use chronik_base_clock::now_ms;
 use chronik_base_protocol::ids::{BrokerId, Offset};
 use chronik_base_protocol::record_batch::{Batches, Crc};
-use chronik_logic_data::feature_level::SAFE_DEFAULTS_LEVEL;
 use chronik_logic_data::flow::bypass::AwaitedBy;
 use chronik_logic_data::internal_topics::INTERNAL_TOPICS;
 use chronik_logic_data::log::{Closed, Until};
@@ -19,7 +16,7 @@ use chronik_logic_data::replication::{Answer, Fetch, FetchResult, FollowError, R
 use chronik_logic_data::simulated_bug;
 use chronik_logic_data::wal::format::EntryKind;
 
-use super::{Assignment, ReplicaQueues, Role, answer, notify};
+use super::{Assignment, Role, answer, notify};
 use crate::partition::append::Source;
 use crate::partition::disk::free_space;
 use crate::partition::waiting::Confirmation;
@@ -260,7 +257,7 @@ impl Following<'_> {
                 Ok(if has_records { Appended::Records } else { Appended::NothingToWaitFor })
             }
             Err(why @ (FollowError::UncleanElection { end, .. } | FollowError::Uncompared { end }))
-                if self.may_set_aside(why, queues, image) =>
+                if self.may_set_aside(why, image) =>
             {
                 assignment.begin_set_aside(partition.id, end);
                 Ok(Appended::Mismatch)
@@ -278,12 +275,11 @@ impl Following<'_> {
     }
 
     /// Whether the records that the leader lacks may be removed without an administrator, once they are saved.
-    fn may_set_aside(self, why: FollowError, queues: &ReplicaQueues, image: &PartitionImage) -> bool {
+    fn may_set_aside(self, why: FollowError, image: &PartitionImage) -> bool {
         if matches!(why, FollowError::Uncompared { .. }) {
             return true;
         }
-        let is_allowed = self.partition.settings().topic.unclean_election || image.is_loss_accepted;
-        is_allowed && queues.feature_level.load(Ordering::Relaxed) >= SAFE_DEFAULTS_LEVEL
+        self.partition.settings().topic.unclean_election || image.is_loss_accepted
     }
 
     /// No lock may be held.
@@ -301,9 +297,8 @@ impl Following<'_> {
         let log_end = state.log.log_end();
 
         let why = match found {
-            FetchResult::Deleted { restart: Some(restart), .. } => restart.why,
+            FetchResult::Deleted { restart, .. } => restart.why,
             _ if state.log.is_incomplete() => RestartReason::Incomplete,
-            FetchResult::Deleted { restart: None, .. } => RestartReason::Deleted,
             FetchResult::Records { .. } | FetchResult::Diverges { .. } => {
                 return tracing::info!(
                     partition,

@@ -3,11 +3,9 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use chronik_base_protocol::record_batch::EndMarker;
 use chronik_base_threads::BoxFuture;
-use chronik_logic_data::feature_level::LOSSES_LEVEL;
 use chronik_logic_data::log::{Hidden, NotAborted, Transactor};
 
 use super::Assignment;
@@ -35,8 +33,7 @@ impl Assignment {
     pub(super) fn to_inquire(&self, state: &State) -> Vec<Transactor> {
         let is_elected =
             self.image.leader == self.queues.me && state.log.leading() != Some(self.image.leader_epoch);
-        let can_ask = self.queues.feature_level.load(Ordering::Relaxed) >= LOSSES_LEVEL;
-        let lost_in = self.image.unclean_epoch.filter(|_| is_elected && can_ask);
+        let lost_in = self.image.unclean_epoch.filter(|_| is_elected);
         let open = lost_in.map(|epoch| state.log.transactions_from_before(epoch)).unwrap_or_default();
         let transactors = open.into_iter().map(|(abort, _)| (abort.producer_id, abort.producer_epoch));
         transactors.filter(|transactor| !self.answers.contains_key(transactor)).collect()

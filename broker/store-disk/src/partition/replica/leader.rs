@@ -1,13 +1,11 @@
 //! The leader's side of replication: answers followers, advances the high watermark, and proposes changes of the ISR.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use chronik_base_clock::steady_ms;
 use chronik_base_protocol::ids::{BrokerEpoch, BrokerId, LeaderEpoch, Offset};
 use chronik_logic_data::compaction::Hold;
-use chronik_logic_data::feature_level::INTEGRITY_LEVEL;
 use chronik_logic_data::log::PartitionLog;
 use chronik_logic_data::replication::{Fetch, FetchResult, IsrProposal, Leader};
 use chronik_logic_data::reports::IsrChange;
@@ -87,12 +85,10 @@ impl Leading<'_> {
         }
 
         let mut state = partition.state();
-        if leader.should_transfer_leadership(follower, fetch, &state.log)
-            && queues.feature_level.load(Ordering::Relaxed) >= INTEGRITY_LEVEL
-        {
+        if leader.should_transfer_leadership(follower, fetch, &state.log) {
             // The follower has committed records that this replica lacks. Resign while the state is locked, so that nothing
             // is committed any more. The requests that were waiting fail with `NotLeader`. The controller is then asked
-            // to make the `successor` the leader, which is done only from `INTEGRITY_LEVEL` on.
+            // to make the `successor` the leader.
             not_leader(state.resign());
             stop_committing(&mut state);
             drop(state);
@@ -131,10 +127,9 @@ impl Leading<'_> {
     /// watermark is that of another leader's log then.
     pub fn found(self, to: &Fetch, batches: Bytes) -> Option<FetchResult> {
         let is_verified = self.partition.has_verified_store();
-        let level = self.partition.disk.live.load().feature_level;
         let state = self.partition.state();
         (state.log.leading() == Some(to.leader_epoch))
-            .then(|| FetchResult::records(to, batches, &state.log, level, is_verified))
+            .then(|| FetchResult::records(to, batches, &state.log, is_verified))
     }
 
     /// Whether there are records for followers from `offset` on.

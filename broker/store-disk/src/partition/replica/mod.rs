@@ -42,7 +42,7 @@ pub(crate) use self::rebuilding::{DamagedLog, Files, Rebuilding};
 pub(crate) use self::set_aside::write_set_aside;
 pub use self::set_aside::{SET_ASIDE_DIR, set_aside_pending};
 pub use self::takeover::Takeover;
-pub use self::withdrawal::{ResyncRefused, Withdrawing};
+pub use self::withdrawal::{NoOtherInSync, Withdrawing};
 use super::waiting::{Unconfirmed, Waiter};
 use super::{Partition, State};
 

@@ -1,10 +1,8 @@
 use bytes::Bytes;
 use chronik_base_protocol::ids::{BrokerEpoch, BrokerId, Offset, PartitionEpoch};
 use chronik_base_protocol::record_batch::BatchBuilder;
-use chronik_logic_data::feature_level::INTEGRITY_LEVEL;
 use chronik_logic_data::log::FirstBatch;
 use chronik_logic_data::replication::{Answer, Fetch, FetchResult};
-use std::sync::atomic::Ordering;
 
 use super::*;
 use crate::flow::fair_queue::Size;
@@ -267,7 +265,7 @@ fn a_damaged_replica_sets_aside_the_intact_records_that_an_unclean_leader_lacks(
     let empty =
         FetchResult::Records { batches: Bytes::new(), high_watermark: 0, log_start: 0, held_from: None };
     partition.replication().apply_assignment(&queues, &image, 1);
-    for found in [FetchResult::Deleted { begins: 0, restart: None }, empty] {
+    for found in [FetchResult::restart_at(0), empty] {
         let to = partition.follower().next_fetch(LEADER, FetchedBy::CatchingUp).unwrap();
         partition.follower().fetch_answered(Answer { to, found }).unwrap();
         storage.settle();
@@ -294,7 +292,6 @@ fn a_replica_with_unreadable_records_in_the_wal_is_resynchronized_before_that_is
     bytes[at] ^= 1;
     std::fs::write(path, bytes).unwrap();
     let queues = Arc::new(ReplicaQueues::new(BrokerId(1)));
-    queues.feature_level.store(INTEGRITY_LEVEL, Ordering::Relaxed);
     partition.replication().apply_assignment(&queues, &follow(&partition), 1);
     for is_incomplete in [false, true] {
         assert!(storage.checkpoint(true).unwrap_err().to_string().contains("write-ahead log cannot be read"));
@@ -470,10 +467,7 @@ fn a_cut_that_cannot_be_verified_has_the_replica_resynchronized() {
         follow(&partition);
         assert_eq!(partition.withdrawing().withdrawal(), None);
         let to = partition.follower().next_fetch(LEADER, FetchedBy::CatchingUp).unwrap();
-        partition
-            .follower()
-            .fetch_answered(Answer { to, found: FetchResult::Deleted { begins: 0, restart: None } })
-            .unwrap();
+        partition.follower().fetch_answered(Answer { to, found: FetchResult::restart_at(0) }).unwrap();
         storage.settle();
         storage.checkpoint(false).unwrap();
         assert!(partition.is_open() && storage.damaged().is_empty());
@@ -576,9 +570,8 @@ fn a_leader_that_lacks_committed_records_takes_none_until_the_controller_has_dec
     assert_eq!(append(&mut storage), (true, 1));
     let last_epoch = partition.state().log.last_epoch();
     let leader_epoch = storage.move_to(id, &[BrokerId(1), LEADER]);
-    partition.assignment().as_ref().unwrap().queues.feature_level.store(INTEGRITY_LEVEL, Ordering::Relaxed);
     let ahead =
-        Fetch { leader_epoch, from: 5, last_epoch, flushed: 5, high_watermark: Some(5), ..Fetch::default() };
+        Fetch { leader_epoch, from: 5, last_epoch, flushed: 5, high_watermark: 5, ..Fetch::default() };
     assert_eq!(partition.leader().fetched((LEADER, BrokerEpoch(7)), &ahead, 0), None);
     assert_eq!(append(&mut storage), (false, 1));
 

@@ -1,10 +1,7 @@
 //! Replicas that must not be elected any more leave the ISR through the controller
 //! (`logic-controller/partitions/withdrawal.rs`), and are resynchronized after that.
 
-use std::sync::atomic::Ordering;
-
 use chronik_base_protocol::ids::{BrokerId, Offset};
-use chronik_logic_data::feature_level::INTEGRITY_LEVEL;
 use chronik_logic_data::log::Closed;
 use chronik_logic_data::metadata::PartitionImage;
 use chronik_logic_data::reports::Withdrawal;
@@ -13,14 +10,10 @@ use thiserror::Error;
 use super::Assignment;
 use crate::partition::{Partition, State};
 
-/// Why a replica cannot be resynchronized.
+/// A replica cannot be resynchronized.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-pub enum ResyncRefused {
-    #[error("no other replica of the partition is in sync")]
-    NoOtherInSync,
-    #[error("resynchronizing a replica needs feature level {INTEGRITY_LEVEL}: run `chronik cluster upgrade`")]
-    FeatureLevel,
-}
+#[error("no other replica of the partition is in sync")]
+pub struct NoOtherInSync;
 
 /// Whether this replica has to ask the controller to exclude it from the ISR and from elections.
 pub(super) fn must_withdraw(state: &State, image: &PartitionImage, me: BrokerId) -> bool {
@@ -43,16 +36,13 @@ impl Withdrawing<'_> {
     /// they have been compared with the new log, and the records that it lacks are set aside.
     ///
     /// # Errors
-    /// See [`ResyncRefused`]; nothing has changed then.
-    pub fn resynchronize(self) -> Result<(), ResyncRefused> {
+    /// If no other replica is in sync. Nothing has changed then.
+    pub fn resynchronize(self) -> Result<(), NoOtherInSync> {
         let mut assignment = self.partition.assignment();
-        let assignment = assignment.as_mut().ok_or(ResyncRefused::NoOtherInSync)?;
+        let assignment = assignment.as_mut().ok_or(NoOtherInSync)?;
         let Assignment { queues, image, .. } = &*assignment;
-        if queues.feature_level.load(Ordering::Relaxed) < INTEGRITY_LEVEL {
-            return Err(ResyncRefused::FeatureLevel);
-        }
         if image.isr.iter().all(|id| *id == queues.me) {
-            return Err(ResyncRefused::NoOtherInSync);
+            return Err(NoOtherInSync);
         }
         assignment.to_set_aside = None;
         self.partition.state().log.withdraw();
@@ -77,8 +67,7 @@ impl Withdrawing<'_> {
     pub fn yield_to(self, follower: BrokerId, from: Offset) {
         let is_stuck =
             self.partition.assignment().as_ref().is_some_and(|Assignment { queues, image, .. }| {
-                let can_withdraw = queues.feature_level.load(Ordering::Relaxed) >= INTEGRITY_LEVEL;
-                can_withdraw && image.isr == [queues.me] && image.elr.contains(&follower)
+                image.isr == [queues.me] && image.elr.contains(&follower)
             });
         if is_stuck && self.partition.is_open() && from >= self.partition.high_watermark() {
             self.fence_and_resynchronize(format!("its uncommitted records at offset {from} are damaged"));

@@ -1,7 +1,6 @@
 //! Decides which records of a partition may go: by its retention, by a deletion in the tier, or because the disk runs short.
 
 use chronik_base_protocol::ids::Offset;
-use chronik_logic_data::feature_level::PENDING_DELETIONS_LEVEL;
 use chronik_logic_data::internal_topics::INTERNAL_TOPICS;
 use chronik_logic_data::log::retention::{Stretch, deletable, stretches};
 use chronik_logic_data::simulated_bug;
@@ -34,13 +33,8 @@ impl Retention<'_> {
             (state.log.leading().ok_or(DeleteRefused::NotServed)?, known_start)
         };
 
-        let mut is_pending = self.partition.disk.live.load().feature_level >= PENDING_DELETIONS_LEVEL;
-        simulated_bug!(DeletionAheadOfRecords => is_pending = false);
-        let op = if is_pending {
-            TierOp::Hide { offset, log_start }
-        } else {
-            TierOp::Start { offset: offset.max(log_start), position: None }
-        };
+        let mut op = TierOp::Hide { offset, log_start };
+        simulated_bug!(DeletionAheadOfRecords => op = TierOp::Start { offset: offset.max(log_start), position: None });
         self.partition
             .disk
             .tier()

@@ -112,13 +112,7 @@ impl Uploader<'_> {
         if producers.len() > PRODUCERS_MIN {
             producers.expire(self.partition.disk.now(), PRODUCERS_SILENT_MS);
         }
-        (
-            aborted,
-            StartState {
-                producers: producers.encode(self.partition.disk.live.load().feature_level).into(),
-                ..state
-            },
-        )
+        (aborted, StartState { producers: producers.encode().into(), ..state })
     }
 
     /// Keeps all tombstones and markers while a new backup of a compacted log is uploaded.

@@ -2,7 +2,6 @@ use bytes::Bytes;
 use chronik_base_protocol::ids::{LeaderEpoch, TopicIdPartition};
 use chronik_base_protocol::record_batch::{BatchSummary, Batches, Crc, patch_base};
 use chronik_client::{BatchBuilder, NewRecord, Producer};
-use chronik_logic_data::feature_level::BYPASS_LEVEL;
 use chronik_logic_data::log::FirstBatch;
 
 use super::*;
@@ -177,22 +176,6 @@ fn bypassed_runs_do_not_push_unwritten_records_out_of_memory() {
     assert!((LARGE..other.disk.tail_bytes_max()).contains(&cached), "{cached}");
     assert!(other.wal_only_bytes() > 0 && other.segment_writing().oldest_if_evicted().is_none());
     assert!(other.disk.work.lock().checkpoint_soon, "a start would have too much to verify");
-}
-
-#[test]
-fn nothing_bypasses_the_log_before_the_feature_level_is_raised() {
-    let mut log = Fixture::new(TestStorage::at_feature_level(BYPASS_LEVEL - 1));
-    log.produce(&[LARGE]);
-    assert_eq!(log.bypassed_batches(), 0);
-
-    log.storage.raise_feature_level();
-    let has_rolled = || Ok(log.partition().disk.wal.allows_bypass());
-    chronik_rig::process::until("the log has a new file", std::time::Duration::from_secs(20), has_rolled)
-        .unwrap();
-    log.produce(&[LARGE]);
-    assert_eq!(log.bypassed_batches(), 1);
-    log.lose_power();
-    log.check();
 }
 
 #[test]

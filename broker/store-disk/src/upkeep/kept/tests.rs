@@ -5,7 +5,6 @@ use std::path::PathBuf;
 use bytes::Bytes;
 use chronik_base_protocol::ids::{BrokerId, LeaderEpoch};
 use chronik_base_protocol::record_batch::BatchBuilder;
-use chronik_logic_data::feature_level::FEATURE_LEVEL;
 use chronik_logic_data::replication::{
     Answer, FetchResult, RepairAnswer, RepairRequest, Restart, RestartReason,
 };
@@ -104,9 +103,9 @@ impl Fixture {
         self.partition().withdrawing().resynchronize().unwrap();
         self.storage.move_to(self.id, &[LEADER, ME]);
 
-        let state = self.partition().state_for_test().log.start_state(begins, FEATURE_LEVEL);
+        let state = self.partition().state_for_test().log.start_state(begins);
         let why = RestartReason::Incomplete;
-        let restart = Some(Box::new(Restart { why, state }));
+        let restart = Box::new(Restart { why, state });
         self.answer(FetchResult::Deleted { begins, restart });
         self.storage.checkpoint(false).unwrap();
         assert_eq!(self.partition().status().offsets().log_end, begins);

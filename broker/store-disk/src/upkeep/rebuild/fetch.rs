@@ -19,22 +19,16 @@ use crate::partition::repair::source::Source;
 use crate::partition::replica::DamagedLog;
 use crate::segments::Part;
 
-/// Copies the missing batches that any source has into loose files, and adds them to `found`. Without `may_ask_replicas`, the tier
-/// is the only source.
+/// Copies the missing batches that any source has into loose files, and adds them to `found`.
 ///
 /// # Errors
 /// The first source that runs, but has not answered. The others were asked nevertheless.
-pub fn fetch_missing(
-    partition: &Partition,
-    damaged: &DamagedLog,
-    found: &mut Found,
-    may_ask_replicas: bool,
-) -> io::Result<()> {
+pub fn fetch_missing(partition: &Partition, damaged: &DamagedLog, found: &mut Found) -> io::Result<()> {
     let mut result = Ok(());
     for source in Source::all(partition) {
         let mut wanted = found.missing.clone();
         match (source, &damaged.tier) {
-            (Source::Replica(other), _) if other.is_running && may_ask_replicas => {
+            (Source::Replica(other), _) if other.is_running => {
                 for hole in damaged.loss.holes.iter().filter(|hole| !hole.has_epoch) {
                     wanted.remove(hole.offsets.clone());
                 }

@@ -16,7 +16,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use chronik_base_protocol::ids::BrokerId;
-use chronik_logic_data::feature_level::LOSSES_LEVEL;
 use chronik_logic_data::fence_report::{FenceState, Missing};
 use tokio::time::sleep;
 
@@ -115,17 +114,14 @@ impl Pending {
         coordinators: &Arc<dyn Coordinators>,
     ) -> io::Result<FenceState> {
         let partition = &*self.partition;
-        let may_ask = partition.disk.live.load().feature_level >= LOSSES_LEVEL;
         let loss = &damaged.loss;
         let found = match &mut self.found {
             Some(found) => found,
             None => self.found.insert(Found::on_disk(partition, damaged)?),
         };
 
-        if may_ask {
-            found.short_files.retain(|base, _| repair_fenced(partition, *base).is_err());
-        }
-        let fetched = fetch::fetch_missing(partition, damaged, found, may_ask);
+        found.short_files.retain(|base, _| repair_fenced(partition, *base).is_err());
+        let fetched = fetch::fetch_missing(partition, damaged, found);
 
         let offsets: Vec<_> = found.short_files.values().cloned().chain(found.missing.ranges()).collect();
         let is_complete = offsets.is_empty() && !loss.is_end_unknown;
@@ -136,11 +132,6 @@ impl Pending {
                 is_end_unknown: loss.is_end_unknown,
                 holders: Vec::new(),
             };
-            if !may_ask && damaged.has_other_replicas {
-                return Ok(FenceState::Other(format!(
-                    "it {missing}. To ask the other replicas for them, run `chronik cluster upgrade`"
-                )));
-            }
             missing.holders = fetch::holders(partition, damaged, &missing);
             return Ok(FenceState::Lacks(missing));
         }
@@ -149,7 +140,6 @@ impl Pending {
         if !is_complete {
             fetched?;
         }
-        let coordinators = may_ask.then_some(coordinators);
         let decided = write::decide(partition, damaged, found, coordinators)?;
         // The files may have changed since the search, so the next attempt searches again.
         let found = self.found.take().expect("it was searched for above");

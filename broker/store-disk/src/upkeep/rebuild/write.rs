@@ -27,7 +27,7 @@ pub fn decide(
     partition: &Partition,
     damaged: &DamagedLog,
     found: &Found,
-    coordinators: Option<&Arc<dyn Coordinators>>,
+    coordinators: &Arc<dyn Coordinators>,
 ) -> io::Result<Rebuild> {
     let mut rebuild = damaged.rebuild.clone();
     let first_hole = found.missing.ranges().next();
@@ -45,7 +45,7 @@ pub fn decide(
     let mut trial = rebuild.clone();
     feed(damaged, found, &mut trial, &mut |_| Ok(()))?;
     let mut answers = BTreeMap::new();
-    if let Some(coordinators) = coordinators.filter(|_| !trial.in_doubt().is_empty()) {
+    if !trial.in_doubt().is_empty() {
         let producers = trial.in_doubt().iter().copied().collect();
         let asking =
             coordinators.clone().not_aborted(partition.topic.clone(), partition.id.partition, producers);

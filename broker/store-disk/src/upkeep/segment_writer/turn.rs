@@ -4,7 +4,6 @@ use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use chronik_logic_data::feature_level::INTEGRITY_LEVEL;
 use chronik_logic_data::flow::pacing::Pressure;
 use chronik_logic_data::simulated_bug;
 
@@ -103,9 +102,7 @@ impl Turn {
 /// if that does not help either, by resynchronizing the replica.
 fn free_wal_of(partition: &Partition, cause: &io::Error) {
     simulated_bug!(CheckpointBlocked => return);
-    if partition.disk.live.load().feature_level >= INTEGRITY_LEVEL
-        && let Some(dir) = partition.segment_writing().use_fallback()
-    {
+    if let Some(dir) = partition.segment_writing().use_fallback() {
         return tracing::error!(
             partition = partition.name(),
             "new segments are written to {}, because the partition cannot write to its directory: {cause}. Repair that \

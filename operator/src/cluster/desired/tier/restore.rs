@@ -40,7 +40,7 @@ pub fn as_founded(cluster: &ChronikCluster, names: &Names, facts: &Facts) -> Chr
 /// broker reports on it.
 pub fn outcome(spec: &ChronikClusterSpec, facts: &Facts) -> Option<(bool, (&'static str, String))> {
     let view = facts.view().filter(|_| is_requested(spec))?;
-    let ancestors = view.restored_from.as_ref()?;
+    let ancestors = &view.restored_from;
 
     let has_source = spec.restore_from.as_ref().is_none_or(|id| match spec.restore_choice {
         Some(RestoreChoice::Exact) => ancestors.first() == Some(id),
@@ -116,25 +116,24 @@ mod tests {
 
     #[test]
     fn a_restore_that_has_not_happened_is_reported() {
-        let reason = |fields: Value, ancestors: Option<&[&str]>, at_ms: Option<i64>| {
+        let reason = |fields: Value, ancestors: &[&str], at_ms: Option<i64>| {
             let mut facts = Facts::default();
             let view = facts.answers.entry(0).or_default().cluster.get_or_insert_default();
-            view.restored_from = ancestors.map(|ids| ids.iter().map(ToString::to_string).collect());
+            view.restored_from = ancestors.iter().map(ToString::to_string).collect();
             view.restored_at_ms = at_ms;
             outcome(&tiered(fields).spec, &facts).map(|(_, (reason, _))| reason)
         };
         let from = |choice: Option<&str>| json!({"restoreFrom": "a", "restoreChoice": choice});
-        assert_eq!(reason(from(None), Some(&[]), None), Some(IGNORED));
-        assert_eq!(reason(from(None), Some(&["b"]), None), Some(IGNORED));
-        assert_eq!(reason(from(None), Some(&["a"]), None), Some("Restored"));
-        assert_eq!(reason(from(Some("Newest")), Some(&["b", "a"]), None), Some("Restored"));
-        assert_eq!(reason(from(Some("Exact")), Some(&["b", "a"]), None), Some(IGNORED));
+        assert_eq!(reason(from(None), &[], None), Some(IGNORED));
+        assert_eq!(reason(from(None), &["b"], None), Some(IGNORED));
+        assert_eq!(reason(from(None), &["a"], None), Some("Restored"));
+        assert_eq!(reason(from(Some("Newest")), &["b", "a"], None), Some("Restored"));
+        assert_eq!(reason(from(Some("Exact")), &["b", "a"], None), Some(IGNORED));
         let at = || json!({"restoreFrom": "a", "restoreAt": "1970-01-01T01:00:07.0019+01:00"});
-        assert_eq!(reason(at(), Some(&["a"]), Some(7001)), Some("Restored"));
-        assert_eq!(reason(at(), Some(&["a"]), None), Some(IGNORED));
-        assert_eq!(reason(json!({"restoreChoice": "Newest"}), Some(&[]), None), Some("NotNeeded"));
-        assert_eq!(reason(json!({"restoreChoice": "Newest"}), Some(&["b"]), None), Some("Restored"));
-        assert_eq!(reason(json!({}), Some(&["a"]), None), None);
-        assert_eq!(reason(from(None), None, None), None, "older brokers do not tell");
+        assert_eq!(reason(at(), &["a"], Some(7001)), Some("Restored"));
+        assert_eq!(reason(at(), &["a"], None), Some(IGNORED));
+        assert_eq!(reason(json!({"restoreChoice": "Newest"}), &[], None), Some("NotNeeded"));
+        assert_eq!(reason(json!({"restoreChoice": "Newest"}), &["b"], None), Some("Restored"));
+        assert_eq!(reason(json!({}), &["a"], None), None);
     }
 }

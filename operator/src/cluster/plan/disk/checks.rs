@@ -83,8 +83,8 @@ pub fn check(input: &Input<'_>, broker: &Broker, lost: &LostDisk) -> Result<(), 
     }
 
     // The others need not be asked if there are none, or if the broker is not a member of their cluster. `joining` is
-    // only reliable if some broker responds, which a known feature level shows.
-    if !(is_alone || is_unregistered || (broker.joining && input.feature_level.is_some())) {
+    // only reliable if some broker responds.
+    if !(is_alone || is_unregistered || (broker.joining && input.has_view)) {
         if lost.loss == Loss::Drained {
             checks.push(check_min_isr(input, broker, lost));
         }
@@ -182,11 +182,7 @@ fn check_min_isr(input: &Input<'_>, broker: &Broker, lost: &LostDisk) -> Result<
 pub fn has_lost_majority(input: &Input<'_>) -> bool {
     // A survivor that has restarted without a majority cannot say who votes.
     let votes = |b: &&Broker| {
-        if input.feature_level.is_some() {
-            b.is_voter()
-        } else {
-            b.may_vote && (b.has_disk || b.awaits_new_disk)
-        }
+        if input.has_view { b.is_voter() } else { b.may_vote && (b.has_disk || b.awaits_new_disk) }
     };
     let voters = || input.brokers.iter().filter(votes);
     let lost_voters =
@@ -228,7 +224,7 @@ fn check_other_brokers(input: &Input<'_>, lost: &LostDisk) -> Result<(), Obstacl
 
 /// The other brokers must confirm that no records are lost with this disk.
 fn check_records_survive(input: &Input<'_>, broker: &Broker, lost: &LostDisk) -> Result<(), Obstacle> {
-    if input.feature_level.is_none() {
+    if !input.has_view {
         return lost.unless_starting(input, &no_majority(input));
     }
     let answer = match &broker.disk_loss {

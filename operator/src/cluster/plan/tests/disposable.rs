@@ -162,6 +162,6 @@ fn a_copy_is_waited_for_whatever_the_last_operation_was() {
 #[test]
 fn a_single_broker_that_starts_on_a_new_disk_needs_no_recovery() {
     let alone = [Broker { pod: None, has_disk: false, awaits_new_disk: true, ..disposable(0) }];
-    let decision = decide(&Input { feature_level: None, ..input(&alone, &ConfigVerdict::Valid) });
+    let decision = decide(&Input { has_view: false, ..input(&alone, &ConfigVerdict::Valid) });
     assert_eq!(waited(&decision).step, Step::Starting);
 }

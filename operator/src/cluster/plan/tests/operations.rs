@@ -67,17 +67,43 @@ fn changes_wait_for_the_maintenance_window_and_requests_do_not() {
 }
 
 #[test]
-fn an_old_single_broker_is_restarted_for_those_that_join_and_the_level_is_raised() {
+fn an_outdated_single_broker_is_restarted_for_those_that_join() {
     let mut joining = Broker { joining: true, member: None, ..broker(1) };
     joining.pod.as_mut().unwrap().ready = false;
     assert_eq!(
         deleted(&decide(&input(&[outdated_broker(0), joining], &ConfigVerdict::Valid))).pod,
         "demo-main-0"
     );
-    let brokers = [broker(0), broker(1)];
-    let old = |brokers| Input { feature_level: Some(2), ..input(brokers, &ConfigVerdict::Valid) };
-    assert_eq!(action(&old(&brokers)).1, Action::RaiseFeatureLevel(3));
-    assert_eq!(decide(&old(&brokers[..1])), Decision::Nothing, "a single broker can still go back");
+}
+
+fn below_floor<'a>(brokers: &'a [Broker], keeps_image: bool, obstacle: Option<&str>) -> Input<'a> {
+    let floor = BelowFloor { keeps_image, obstacle: Ok(obstacle.map(str::to_string)) };
+    Input { floor: Some(floor), ..with_lease(brokers) }
+}
+
+#[test]
+fn the_level_is_raised_to_the_floor_when_all_brokers_are_ready() {
+    let mut brokers = [broker(0), broker(1), broker(2)];
+    for keeps_image in [false, true] {
+        let input = Input { lease: Lease::Free, ..below_floor(&brokers, keeps_image, None) };
+        assert_eq!(
+            action(&input).1,
+            Action::RaiseFeatureLevel(chronik_logic_data::feature_level::FLOOR_LEVEL)
+        );
+    }
+    brokers[1].pod.as_mut().unwrap().ready = false;
+    assert!(!decide(&below_floor(&brokers, true, None)).is_step());
+}
+
+#[test]
+fn an_obstacle_to_the_floor_blocks_the_new_image_and_no_other_restart() {
+    let brokers = [broker(0), broker(1), broker(2)];
+    assert_waits(&below_floor(&brokers, true, Some("of orders")), Step::Blocked, "of orders");
+    assert_eq!(decide(&below_floor(&brokers, false, Some("of orders"))), Decision::Nothing);
+
+    let brokers = [broker(0), outdated_broker(1), broker(2)];
+    let decision = decide(&below_floor(&brokers, true, Some("of orders")));
+    assert!(decision.is_step() && decision.operation().unwrap().broker_id == 1, "{decision:?}");
 }
 
 #[test]
@@ -304,7 +330,7 @@ fn a_lost_disk_is_given_up_only_as_the_spec_allows() {
     assert_waits(&with_lease(&only_voter), Step::Blocked, "kubectl chronik recover");
     let restarted = [lost(0, None), broker(1)];
     assert_waits(
-        &Input { feature_level: None, ..with_lease(&restarted) },
+        &Input { has_view: false, ..with_lease(&restarted) },
         Step::Blocked,
         "kubectl chronik recover",
     );
@@ -322,11 +348,7 @@ fn a_lost_disk_is_given_up_only_as_the_spec_allows() {
     assert!(is_replaced(&Input { on_node_lost: &allowed, ..with_lease(&brokers[..1]) }));
     // A restored claim has no recorded disk, but it has records.
     let restored = [Broker { joining: true, member: None, has_disk: false, ..lost(10, None) }];
-    assert_waits(
-        &Input { feature_level: None, ..with_lease(&restored) },
-        Step::Blocked,
-        "allowUnreplicatedLoss",
-    );
+    assert_waits(&Input { has_view: false, ..with_lease(&restored) }, Step::Blocked, "allowUnreplicatedLoss");
 }
 
 #[test]

@@ -58,7 +58,7 @@ fn metadata(world: &ClientView) -> admin::Cluster {
         ..PartitionCounts::default()
     };
     let brokers = world.registered.iter().map(broker).collect();
-    admin::Cluster { brokers, partitions, topics_at_risk: Some(vec![]), ..admin::Cluster::default() }
+    admin::Cluster { brokers, partitions, ..admin::Cluster::default() }
 }
 
 /// What the operator observes of the world.

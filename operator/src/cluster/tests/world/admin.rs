@@ -120,7 +120,7 @@ impl Brokers for Model<'_> {
             let is_drained = world.brokers.members.get(&id).is_some_and(|member| member.draining);
             let condition =
                 Condition { set_aside_files: has_files.into(), is_drained, ..Condition::default() };
-            Ok(Cluster { condition: Some(condition), ..world.brokers.view() })
+            Ok(Cluster { condition, ..world.brokers.view() })
         })
     }
 
@@ -160,9 +160,11 @@ impl Brokers for Model<'_> {
         self.ask(at, |_, _| Ok(Vec::new()))
     }
 
-    /// The model's brokers do not plan by sizes.
-    async fn balance(&self, at: &Endpoint) -> Result<Option<BalancePlan>, AdminError> {
-        self.ask(at, |_, _| Ok(None))
+    /// The model's brokers plan by counts.
+    async fn balance(&self, at: &Endpoint) -> Result<BalancePlan, AdminError> {
+        self.ask(at, |world, _| {
+            Ok(BalancePlan { moves: world.brokers.uneven(world.wanted()), ..BalancePlan::default() })
+        })
     }
 
     async fn has_stalled_moves(&self, at: &Endpoint) -> Result<bool, AdminError> {
@@ -187,9 +189,8 @@ impl Brokers for Model<'_> {
         Ok((self.0.borrow().brokers.moving(), 0))
     }
 
-    async fn plan_spread(&self, _: &Servers, _: &[(&str, usize)]) -> Result<Vec<Move>, KafkaError> {
-        let world = self.0.borrow();
-        Ok(world.brokers.uneven(world.wanted()))
+    async fn topics_with_unclean_elections(&self, _: &Servers) -> Result<Vec<String>, KafkaError> {
+        Ok(Vec::new())
     }
 
     async fn plan_growth(&self, _: &Servers, _: &[(&str, usize)]) -> Result<Vec<Move>, KafkaError> {

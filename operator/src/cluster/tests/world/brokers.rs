@@ -2,7 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use chronik_client::Move;
+use chronik_base_protocol::ids::BrokerId;
+use chronik_logic_data::balance::{Goal, PlannedMove};
 use chronik_logic_data::feature_level::FEATURE_LEVEL;
 
 use crate::broker::admin::{Cluster, ClusterBroker, PartitionCounts, PartitionReason, Progress, SafetyCheck};
@@ -197,7 +198,7 @@ impl Brokers {
 
     pub fn view(&self) -> Cluster {
         let member = |(id, member): (&usize, &ClusterBroker)| ClusterBroker {
-            replicas: Some(self.held_by(*id).count() as i64),
+            replicas: self.held_by(*id).count() as i64,
             ..member.clone()
         };
         Cluster {
@@ -218,7 +219,7 @@ impl Brokers {
             self.held_by(id).filter(|p| is_unreplicated(p)).map(|_| PartitionReason::default()).collect();
         // Any two brokers have a partition in common.
         let is_safe = !self.is_needed(id) && with.is_empty();
-        SafetyCheck { unavoidable, with: with.to_vec(), ..self.safety(id, is_safe) }
+        SafetyCheck { unavoidable, ..self.safety(id, is_safe) }
     }
 
     pub fn disk_loss(&self, id: usize) -> SafetyCheck {
@@ -248,10 +249,19 @@ impl Brokers {
     }
 
     /// The moves that would spread the partitions over so many brokers.
-    pub fn uneven(&self, brokers: usize) -> Vec<Move> {
+    pub fn uneven(&self, brokers: usize) -> Vec<PlannedMove> {
         let uneven = (0..PARTITIONS.min(self.partitions.len()))
             .filter(|n| self.partitions[*n].target != even(*n, brokers));
-        uneven.map(|n| Move { topic: "t".into(), partition: n as i32, replicas: None }).collect()
+        let ids = |ids: &BTreeSet<usize>| ids.iter().map(|id| BrokerId(*id as i32)).collect();
+        let planned = |n: usize| PlannedMove {
+            topic: "t".into(),
+            partition: n as i32,
+            from: ids(&self.partitions[n].target),
+            to: ids(&even(n, brokers)),
+            bytes_to_copy: 0,
+            goal: Goal::Disk,
+        };
+        uneven.map(planned).collect()
     }
 
     pub fn moving(&self) -> usize {

@@ -21,7 +21,7 @@ fn results(fixture: &mut Fixture, member: &StrBytes, epoch: i32) -> [Result; 6] 
     let since_9 = fixture.commit(commit, 9)[0];
     let in_transaction = Fixture::txn_commit_request(1, "t", &[(0, 5)])
         .with_member_id(member.clone())
-        .with_generation_id(epoch);
+        .with_generation_id_or_member_epoch(epoch);
     let in_transaction = fixture.txn_commit(in_transaction)[0];
     let fetch = OffsetFetchRequestGroup::default()
         .with_group_id(group_id(GROUP))

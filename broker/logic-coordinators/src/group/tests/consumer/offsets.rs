@@ -56,15 +56,15 @@ fn partitions_to_be_revoked_can_still_be_committed() {
 #[test]
 fn a_producer_commits_with_or_without_a_member() {
     let mut fixture = two();
-    let plain = Fixture::txn_commit_request(1, "t", &[(0, 5)]).with_generation_id(-1);
+    let plain = Fixture::txn_commit_request(1, "t", &[(0, 5)]).with_generation_id_or_member_epoch(-1);
     assert_eq!(fixture.txn_commit(plain.clone()), [0]);
     let member = plain.with_member_id(text("a"));
-    assert_eq!(fixture.txn_commit(member.clone().with_generation_id(3)), [0]);
-    assert_eq!(fixture.txn_commit(member.clone().with_generation_id(2)), [0]);
+    assert_eq!(fixture.txn_commit(member.clone().with_generation_id_or_member_epoch(3)), [0]);
+    assert_eq!(fixture.txn_commit(member.clone().with_generation_id_or_member_epoch(2)), [0]);
     let illegal = Error::IllegalGeneration.code();
-    assert_eq!(fixture.txn_commit(member.with_generation_id(4)), [illegal]);
+    assert_eq!(fixture.txn_commit(member.with_generation_id_or_member_epoch(4)), [illegal]);
     let of_another = Fixture::txn_commit_request(1, "t", &[(1, 5)]).with_member_id(text("a"));
-    assert_eq!(fixture.txn_commit(of_another.with_generation_id(2)), [illegal]);
+    assert_eq!(fixture.txn_commit(of_another.with_generation_id_or_member_epoch(2)), [illegal]);
 }
 
 #[test]

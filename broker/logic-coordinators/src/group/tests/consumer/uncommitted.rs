@@ -8,7 +8,7 @@ use crate::group::lag::{FirstEnds, Oldest, SeriesBudget, Unread, first_ends};
 fn measure(fixture: &Fixture, known: &mut FirstEnds, end: i64) -> Vec<(i32, Option<i64>, i64)> {
     let mut groups = fixture.lags(&mut SeriesBudget { left: 100, omitted: 0 }, known);
     for p in groups.iter_mut().flat_map(|group| &mut group.topics).flat_map(|topic| &mut topic.partitions) {
-        p.answered(Unread { high_watermark: end, oldest: Oldest::Unknown, bounds: Some((0, end)) });
+        p.answered(Unread { high_watermark: end, oldest: Oldest::Unknown, bounds: (0, end) });
     }
     *known = first_ends(&groups, &fixture.image);
     groups[0].partitions().map(|p| (p.index, p.committed, p.records().unwrap())).collect()

@@ -14,8 +14,8 @@ fn commit_as(fixture: &mut Fixture, thread: &Thread, epoch: i32, partition: i32)
     let plain = fixture
         .commit(request.with_member_id(text(&thread.id)).with_generation_id_or_member_epoch(epoch), 9)[0];
     let request = Fixture::txn_commit_request(1, "in", &[(partition, 5)]);
-    let transactional =
-        fixture.txn_commit(request.with_member_id(text(&thread.id)).with_generation_id(epoch))[0];
+    let transactional = fixture
+        .txn_commit(request.with_member_id(text(&thread.id)).with_generation_id_or_member_epoch(epoch))[0];
     assert_eq!(plain == 0, transactional == 0);
     plain
 }
@@ -127,7 +127,7 @@ fn a_static_member_returns_to_its_tasks_without_a_rebalance() {
 fn a_shutdown_reaches_all_until_the_group_is_empty() {
     let (mut fixture, mut threads) = stable(&[("a", "A"), ("b", "B")]);
     let leaving = Thread { epoch: -1, ..threads[0].clone() }.request();
-    fixture.streams(StreamsHeartbeatRequest { shutdown_application: true, ..leaving });
+    fixture.streams(leaving.with_shutdown_application(true));
     assert!(codes(&threads[1].beat(&mut fixture)).contains(&status::SHUTDOWN_APPLICATION));
 
     threads[1].leave(&mut fixture, -1);
@@ -188,24 +188,27 @@ fn an_existing_group_switches_its_protocol_although_the_budget_is_used_up() {
 #[test]
 fn a_member_that_runs_tasks_cannot_change_its_process() {
     let (mut fixture, threads) = stable(&[("a", "A"), ("b", "B")]);
-    let moved = StreamsHeartbeatRequest { process_id: Some(text("B")), ..threads[0].request() };
+    let moved = threads[0].request().with_process_id(Some(text("B")));
     assert_eq!(fixture.streams(moved).response.error_code, ResponseError::InvalidRequest.code());
 
-    let same = StreamsHeartbeatRequest { process_id: Some(text("A")), ..threads[0].request() };
+    let same = threads[0].request().with_process_id(Some(text("A")));
     assert_eq!(fixture.streams(same).response.error_code, 0);
 }
 
 #[test]
 fn reported_offsets_are_kept_once_for_each_task_of_the_topology() {
     let (mut fixture, threads) = stable(&[("a", "A")]);
-    let offset = |id: &str, offset| streams::TaskOffset { subtopology_id: text(id), partition: 0, offset };
+    let offset = |id: &str, offset| {
+        streams::TaskOffset::default().with_subtopology_id(text(id)).with_partition(0).with_offset(offset)
+    };
     let reported = Some(vec![offset("1", 4), offset("unknown", 5), offset("1", 6)]);
-    fixture.streams(StreamsHeartbeatRequest {
-        task_offsets: reported.clone(),
-        task_end_offsets: reported,
-        ..threads[0].request()
-    });
+    fixture.streams(threads[0].request().with_task_offsets(reported.clone()).with_task_end_offsets(reported));
 
     let member = fixture.describe_streams().members.remove(0);
-    assert_eq!([member.task_offsets, member.task_end_offsets], [[offset("1", 6)], [offset("1", 6)]]);
+    for described in [member.task_offsets, member.task_end_offsets] {
+        assert_eq!(
+            Vec::from_iter(described.iter().map(|it| (&*it.subtopology_id, it.partition, it.offset))),
+            [("1", 0, 6)]
+        );
+    }
 }

@@ -11,34 +11,32 @@ use chronik_base_protocol::wire::streams::{
 };
 use chronik_logic_data::metadata::{ConfigResource, MetadataRecord};
 use kafka_protocol::error::ResponseError;
+use kafka_protocol::messages::TopicName;
 
 use super::super::*;
 use super::fixture::*;
 
 const TOPICS: [(&str, i32); 3] = [("in", 2), ("re", 2), ("log", 2)];
 
-fn names(names: &[&str]) -> Vec<StrBytes> {
-    names.iter().map(|name| text(name)).collect()
+fn names(names: &[&str]) -> Vec<TopicName> {
+    names.iter().map(|name| text(name).into()).collect()
 }
 
 fn internal(names: &[&str]) -> Vec<TopicInfo> {
-    names.iter().map(|name| TopicInfo { name: text(name), ..TopicInfo::default() }).collect()
+    names.iter().map(|name| TopicInfo::default().with_name(text(name).into())).collect()
 }
 
 /// It reads `sources` and `repartitioned`, and writes `sinks`.
 fn subtopology(id: usize, sources: &[&str], repartitioned: &[&str], sinks: &[&str]) -> Subtopology {
-    Subtopology {
-        subtopology_id: id.to_string().into(),
-        source_topics: names(sources),
-        repartition_source_topics: internal(repartitioned),
-        repartition_sink_topics: names(sinks),
-        ..Subtopology::default()
-    }
+    Subtopology::default()
+        .with_subtopology_id(id.to_string().into())
+        .with_source_topics(names(sources))
+        .with_repartition_source_topics(internal(repartitioned))
+        .with_repartition_sink_topics(names(sinks))
 }
 
 fn word_count() -> Vec<Subtopology> {
-    let counting =
-        Subtopology { state_changelog_topics: internal(&["log"]), ..subtopology(1, &[], &["re"], &[]) };
+    let counting = subtopology(1, &[], &["re"], &[]).with_state_changelog_topics(internal(&["log"]));
     vec![subtopology(0, &["in"], &[], &["re"]), counting]
 }
 
@@ -61,27 +59,37 @@ impl Thread {
 
     fn request(&self) -> StreamsHeartbeatRequest {
         let joins = self.epoch == 0;
-        StreamsHeartbeatRequest {
-            group_id: text(GROUP),
-            member_id: text(&self.id),
-            member_epoch: self.epoch,
-            endpoint_information_epoch: self.endpoints_epoch,
-            instance_id: self.instance.map(text),
-            rebalance_timeout_ms: if joins { 20_000 } else { -1 },
-            topology: joins.then(|| Topology { epoch: 0, subtopologies: word_count() }),
-            process_id: joins.then(|| text(&self.process)),
-            user_endpoint: joins.then(|| Endpoint { host: text(&self.process), port: 1 }),
-            active_tasks: Some(self.active.clone()),
-            standby_tasks: Some(self.standby.clone()),
-            warmup_tasks: Some(Vec::new()),
-            ..StreamsHeartbeatRequest::default()
-        }
+        StreamsHeartbeatRequest::default()
+            .with_group_id(text(GROUP).into())
+            .with_member_id(text(&self.id))
+            .with_member_epoch(self.epoch)
+            .with_endpoint_information_epoch(self.endpoints_epoch)
+            .with_instance_id(self.instance.map(text))
+            .with_rebalance_timeout_ms(if joins { 20_000 } else { -1 })
+            .with_topology(joins.then(|| Topology::default().with_epoch(0).with_subtopologies(word_count())))
+            .with_process_id(joins.then(|| text(&self.process)))
+            .with_user_endpoint(
+                joins.then(|| Endpoint::default().with_host(text(&self.process)).with_port(1)),
+            )
+            .with_active_tasks(Some(self.active.clone()))
+            .with_standby_tasks(Some(self.standby.clone()))
+            .with_warmup_tasks(Some(Vec::new()))
     }
 
     fn receive(&mut self, response: &HeartbeatResponse) {
         (self.epoch, self.endpoints_epoch) = (response.member_epoch, response.endpoint_information_epoch);
         if let Some((active, standby)) = response.active_tasks.clone().zip(response.standby_tasks.clone()) {
-            (self.active, self.standby) = (active, standby);
+            let owned = |lists: Vec<streams::AssignedTasks>| {
+                lists
+                    .into_iter()
+                    .map(|ids| {
+                        TaskIds::default()
+                            .with_subtopology_id(ids.subtopology_id)
+                            .with_partitions(ids.partitions)
+                    })
+                    .collect()
+            };
+            (self.active, self.standby) = (owned(active), owned(standby));
         }
     }
 

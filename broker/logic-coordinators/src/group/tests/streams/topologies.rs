@@ -3,22 +3,23 @@ use chronik_base_protocol::wire::streams::{CopartitionGroup, status};
 use super::*;
 
 fn join_with(fixture: &mut Fixture, subtopologies: Vec<Subtopology>) -> StreamsAnswer {
-    let topology = Some(Topology { epoch: 0, subtopologies });
-    fixture.streams(StreamsHeartbeatRequest { topology, ..Thread::new("a", "A").request() })
+    let topology = Some(Topology::default().with_epoch(0).with_subtopologies(subtopologies));
+    fixture.streams(Thread::new("a", "A").request().with_topology(topology))
 }
 
 fn to_create(topics: &[(&str, i32)], subtopologies: Vec<Subtopology>) -> Vec<String> {
     let answer = join_with(&mut Fixture::with_topics(topics), subtopologies);
     assert!(codes(&answer.response).contains(&status::MISSING_INTERNAL_TOPICS), "{answer:?}");
-    answer.topics_to_create.iter().map(|topic| format!("{}={}", topic.name, topic.partitions)).collect()
+    answer.topics_to_create.iter().map(|topic| format!("{}={}", topic.name.0, topic.partitions)).collect()
 }
 
 fn joined(mut subtopology: Subtopology, sources: &[i16], repartitioned: &[i16]) -> Subtopology {
-    subtopology.copartition_groups.push(CopartitionGroup {
-        source_topics: sources.to_vec(),
-        source_topic_regex: Vec::new(),
-        repartition_source_topics: repartitioned.to_vec(),
-    });
+    subtopology.copartition_groups.push(
+        CopartitionGroup::default()
+            .with_source_topics(sources.to_vec())
+            .with_source_topic_regex(Vec::new())
+            .with_repartition_source_topics(repartitioned.to_vec()),
+    );
     subtopology
 }
 
@@ -37,7 +38,7 @@ fn internal_topics_get_their_sizes_from_writers_statements_and_joins() {
         to_create(&topics, vec![first.clone(), with_partitions(second.clone(), 7)]),
         ["log=7", "re=7"]
     );
-    let join = joined(Subtopology { source_topics: names(&["table"]), ..second }, &[0], &[0]);
+    let join = joined(second.with_source_topics(names(&["table"])), &[0], &[0]);
     assert_eq!(to_create(&topics, vec![first, join]), ["log=5", "re=5"]);
 
     let backwards = vec![
@@ -148,7 +149,7 @@ fn a_bad_topology_is_refused_by_its_cause_and_changes_nothing() {
         (vec![first.clone(), first.clone()], "occurs twice"),
         (vec![subtopology(0, &["in", "in"], &[], &[])], "reads the topic in twice"),
         (vec![first.clone(), subtopology(1, &["in"], &[], &[])], "reads the topic in twice"),
-        (vec![Subtopology { subtopology_id: "0".repeat(65).into(), ..first.clone() }], "may have 64 bytes"),
+        (vec![first.clone().with_subtopology_id("0".repeat(65).into())], "may have 64 bytes"),
         (vec![subtopology(0, &[], &[], &[])], "No source topics"),
         (vec![second.clone()], "No subtopology writes to the repartition topic re"),
         (vec![subtopology(0, &[], &["a"], &["b"]), subtopology(1, &[], &["b"], &["a"])], "cycle"),
@@ -183,8 +184,8 @@ fn a_negative_epoch_does_not_let_another_topology_in() {
     let mut fixture = Fixture::with_topics(&TOPICS);
     join_with(&mut fixture, word_count());
 
-    let topology = Some(Topology { epoch: -1, subtopologies: Vec::new() });
-    let answer = fixture.streams(StreamsHeartbeatRequest { topology, ..Thread::new("b", "B").request() });
+    let topology = Some(Topology::default().with_epoch(-1).with_subtopologies(Vec::new()));
+    let answer = fixture.streams(Thread::new("b", "B").request().with_topology(topology));
     assert_eq!(answer.response.error_code, ResponseError::StreamsInvalidTopology.code());
 }
 

@@ -22,24 +22,25 @@ async fn fixture(settings: &[(&str, &str)]) -> Fixture {
 }
 
 fn join(source: &str, replication_factor: i16) -> HeartbeatRequest {
-    let topic_configs = vec![KeyValue { key: text("cleanup.policy"), value: text("compact") }];
-    let changelog = TopicInfo { name: text("app-log"), partitions: 0, replication_factor, topic_configs };
-    let subtopology = Subtopology {
-        subtopology_id: text("0"),
-        source_topics: vec![text(source)],
-        state_changelog_topics: vec![changelog],
-        ..Subtopology::default()
-    };
-    HeartbeatRequest {
-        group_id: text("app"),
-        member_id: text("m"),
-        rebalance_timeout_ms: 30_000,
-        topology: Some(Topology { epoch: 0, subtopologies: vec![subtopology] }),
-        active_tasks: Some(Vec::new()),
-        standby_tasks: Some(Vec::new()),
-        warmup_tasks: Some(Vec::new()),
-        ..HeartbeatRequest::default()
-    }
+    let topic_configs =
+        vec![KeyValue::default().with_key(text("cleanup.policy")).with_value(text("compact"))];
+    let changelog = TopicInfo::default()
+        .with_name(text("app-log").into())
+        .with_partitions(0)
+        .with_replication_factor(replication_factor)
+        .with_topic_configs(topic_configs);
+    let subtopology = Subtopology::default()
+        .with_subtopology_id(text("0"))
+        .with_source_topics(vec![text(source).into()])
+        .with_state_changelog_topics(vec![changelog]);
+    HeartbeatRequest::default()
+        .with_group_id(text("app").into())
+        .with_member_id(text("m"))
+        .with_rebalance_timeout_ms(30_000)
+        .with_topology(Some(Topology::default().with_epoch(0).with_subtopologies(vec![subtopology])))
+        .with_active_tasks(Some(Vec::new()))
+        .with_standby_tasks(Some(Vec::new()))
+        .with_warmup_tasks(Some(Vec::new()))
 }
 
 /// Repeats a request until the response, written out, has these words.
@@ -87,7 +88,7 @@ async fn a_changelog_is_created_with_the_rights_of_the_member() {
 
     let other = user.as_user("other");
     allow(&other, Operation::Describe, ResourceType::Group, "app").await;
-    let describe = DescribeRequest { group_ids: vec![text("app")], ..DescribeRequest::default() };
+    let describe = DescribeRequest::default().with_group_ids(vec![text("app").into()]);
     assert_eq!(user.call(1, &describe).await.groups[0].members.len(), 1);
     let hidden = other.call(1, &describe).await.groups.remove(0);
     assert_eq!((hidden.error_code, hidden.topology), (ResponseError::TopicAuthorizationFailed.code(), None));
