@@ -258,10 +258,9 @@ spec:
                               pattern: ^[^, ][^,]*$
                               type: string
                             caSecretName:
-                              description: |-
-                                A Secret whose `ca.crt` is trusted for `jwksUrl`. It is required even for a public certificate authority: those in
-                                the broker's image are not used for `jwksUrl`.
+                              description: 'A Secret whose `ca.crt` is trusted for `jwksUrl`. Default: the public certificate authorities in the broker''s image.'
                               maxLength: 253
+                              nullable: true
                               pattern: ^[a-z0-9][-a-z0-9.]*$
                               type: string
                             issuer:
@@ -285,7 +284,6 @@ spec:
                               type: string
                           required:
                           - audience
-                          - caSecretName
                           - issuer
                           - jwksUrl
                           type: object

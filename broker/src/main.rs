@@ -121,16 +121,20 @@ enum Command {
 
 #[derive(Subcommand)]
 enum ConfigCommand {
-    /// Check a configuration file, and show how a broker would use it, without starting one
+    /// Check a configuration file and a broker's flags, and show how a broker would use it, without starting one
     Check {
         /// Configuration file of Chronik or Kafka, as Java properties or YAML
-        file: PathBuf,
+        #[arg(conflicts_with = "config")]
+        file: Option<PathBuf>,
+        #[command(flatten)]
+        broker: BrokerArgs,
     },
 }
 
 fn main() {
     chronik_base_threads::panic::exit_on_panic("chronik");
     version::set_commit(env!("BUILT_FROM_COMMIT"));
+    chronik_server_startup::permissions::restrict_new_files();
 
     // If the program was started under the name of one of Kafka's tools, it acts as that tool, and exits.
     if let Some(tool) = kafka_tools::Tool::called() {
@@ -148,7 +152,9 @@ fn main() {
             let keys = if json { configs::keys_as_json() } else { chronik_node_config::listing() };
             std::io::stdout().write_all(keys.as_bytes()).map_err(Into::into)
         }
-        Some(Command::Config { command: Some(ConfigCommand::Check { file }), .. }) => check_config(file),
+        Some(Command::Config { command: Some(ConfigCommand::Check { file, broker }), .. }) => {
+            check_config(&BrokerArgs { config: file.or(broker.config), ..broker })
+        }
         Some(Command::DevCluster(args)) => dev_cluster::run(args),
         Some(Command::Bench(args)) => bench::run(*args),
         Some(Command::Wal(args)) => wal::run(args),
@@ -196,8 +202,8 @@ fn in_one_line(e: &anyhow::Error) -> String {
     line
 }
 
-fn check_config(file: PathBuf) -> Result<()> {
-    let (report, result) = chronik_node_config::check_file(file, &ProcessContext::current());
+fn check_config(args: &BrokerArgs) -> Result<()> {
+    let (report, result) = chronik_node_config::check(args, &ProcessContext::current());
     std::io::stdout().write_all(report.as_bytes())?;
     Ok(result?)
 }

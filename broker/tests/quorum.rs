@@ -201,3 +201,27 @@ async fn what_can_never_join_ends_and_the_others_continue() -> Result<()> {
     ensure!(!log.contains("openraft") && log.contains("no connection to broker 3"), "{log}");
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_first_broker_that_has_lost_its_disk_founds_no_second_cluster() -> Result<()> {
+    let mut three = Three::found()?;
+    three.all_vote().await?;
+    let mut count = 0;
+    let mut other = client(three.broker(2)?).await?;
+    other.create_topic(&replicated()).await?;
+    write_one_more(&mut other, &mut count).await?;
+
+    let dir = three.dir_of(1);
+    three.kill(1);
+    std::fs::remove_dir_all(dir.join("data"))?;
+    std::fs::write(dir.join(common::LISTENS_FIRST), "")?;
+    // The others expect broker 1 at this address.
+    let settings = three.settings(1, false);
+    let why = last_log_line(&mut common::start(&dir, &settings.replace("broker.id: 1", "broker.id: 7"))?)?;
+    ensure!(why.contains("expects broker 1 at this address"), "{why}");
+
+    std::fs::remove_dir_all(dir.join("data"))?;
+    three.running[0] = Some(common::start(&dir, &settings)?);
+    three.wait(1)?;
+    write_one_more(&mut client(three.broker(1)?).await?, &mut count).await
+}

@@ -188,7 +188,7 @@ async fn the_commands_and_metrics_know_share_groups() -> Result<()> {
     for change in ["-c cleanup.policy=compact,delete", "--reset cleanup.policy"] {
         let refused =
             cluster.shell.refusal(&format!("configs alter --topic __share_group_state {change}"), b"")?;
-        ensure!(refused.contains("would skip records"), "{refused}");
+        ensure!(refused.contains("would delete the progress of share groups"), "{refused}");
     }
     let refused =
         cluster.shell.refusal("configs alter --group g -c errors.deadletterqueue.topic.name=letters", b"")?;

@@ -20,6 +20,8 @@ use super::{PeerError, Peers};
 const VERSIONS: (u16, u16) = (1, 1);
 /// How long a handshake may take.
 const LIMIT: Duration = Duration::from_secs(5);
+/// How many callers a broker without a cluster remembers. One that answers is enough to join.
+const CALLERS_MAX: usize = 64;
 /// Clocks that differ by a minute are reported. Less may be due to the network.
 const MINUTE_MS: i64 = 60_000;
 
@@ -139,6 +141,16 @@ impl fmt::Display for Introduction {
     }
 }
 
+/// A member of a cluster that has called a broker without one.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Caller {
+    pub cluster_id: String,
+    /// Its peer address.
+    pub address: String,
+    /// The broker that it wanted to reach; `None` if it only knows the address.
+    pub expected: Option<BrokerId>,
+}
+
 #[derive(Debug, Serialize, Deserialize)]
 struct Hello {
     versions: (u16, u16),
@@ -153,6 +165,13 @@ impl Hello {
     /// The lower one of both sides' newest versions. The other side may no longer support it.
     fn newest_common_version(&self) -> u16 {
         self.versions.1.min(VERSIONS.1)
+    }
+
+    /// The sender, if `me` has no cluster yet and is not configured for another one than the sender's.
+    fn caller_of(&self, me: &Introduction) -> Option<Caller> {
+        let cluster_id = self.from.cluster_id.clone()?;
+        let may_join = me.cluster_id.is_none() && me.cluster().is_none_or(|own| *own == cluster_id);
+        may_join.then(|| Caller { cluster_id, address: self.from.address.clone(), expected: self.to })
     }
 }
 
@@ -214,8 +233,8 @@ fn clock_error(other: &Introduction, theirs_ms: i64, mine_ms: i64) -> Option<Str
     let side = if error_ms < 0 { "behind" } else { "ahead of" };
     (minutes > 0).then(|| {
         format!(
-            "the clock of {other} is {} h {} min {side} this broker's. Records may be deleted too early or \
-             too late: set both clocks by NTP",
+            "the clock of {other} is {} h {} min {side} this broker's. Set both clocks by NTP: \
+             retention follows the clocks of most brokers",
             minutes / 60,
             minutes % 60
         )
@@ -279,6 +298,9 @@ pub async fn connect(
                 return Err(refused(why, reason));
             }
             warn_if_clocks_differ(&from, clock_ms, channel.purpose);
+            if let Some(clock_ms) = clock_ms.filter(|_| from.cluster_id.is_some()) {
+                peers.record_clock(from.broker_id, clock_ms);
+            }
             Ok(from)
         }
     }
@@ -333,6 +355,12 @@ pub async fn accept(
             return Err(io::Error::new(io::ErrorKind::ConnectionAborted, "it is this broker itself"));
         }
 
+        if let Some(caller) = hello.caller_of(&me) {
+            let mut callers = super::lock(&peers.callers);
+            if callers.len() < CALLERS_MAX {
+                callers.insert(caller.address.clone(), caller);
+            }
+        }
         if let Some((why, reason)) = reason_to_refuse_hello(peers, &me, &hello) {
             send(write, encode(&Reply::Refused { why: why.clone(), reason })?).await?;
             return Err(io::Error::new(io::ErrorKind::PermissionDenied, why));

@@ -42,7 +42,7 @@ use chronik_base_threads::lock;
 use chronik_logic_controller::DiskClaim;
 use client::PeerClient;
 use dial::Dialer;
-pub use handshake::{Channel, Introduction, Purpose, Reason};
+pub use handshake::{Caller, Channel, Introduction, Purpose, Reason};
 pub use message::{PeerRequest, PeerResponse};
 pub use services::{Part, Service, ServiceError, Services};
 pub use stream::{PeerTls, TlsMode};
@@ -102,6 +102,8 @@ struct Addresses {
     process: watch::Sender<Uuid>,
     /// Whether its last connection has named no [`Introduction::feature_level`].
     is_older: bool,
+    /// How far its clock was ahead of [`chronik_base_clock::steady_ms`] when this broker last connected to it.
+    clock_offset_ms: Option<i64>,
 }
 
 /// One way to a broker.
@@ -130,6 +132,8 @@ pub struct Peers {
     excluded: watch::Sender<Option<String>>,
     /// The claim of this broker that another one has found to be that of an old disk, and the reason that it gave.
     restored: watch::Sender<Option<(DiskClaim, String)>>,
+    /// The members of clusters that have called this broker while it had no cluster, by their addresses.
+    callers: Mutex<BTreeMap<String, Caller>>,
     services: Services,
     metrics: PeerMetrics,
     tls: Option<PeerTls>,
@@ -173,6 +177,7 @@ impl Peers {
             departures: watch::Sender::default(),
             excluded: watch::Sender::default(),
             restored: watch::Sender::default(),
+            callers: Mutex::default(),
             services: Services::default(),
             metrics,
             tls,
@@ -235,9 +240,25 @@ impl Peers {
         known.process.send_if_modified(|process| std::mem::replace(process, other.process) != other.process);
     }
 
+    /// The members of clusters that have called this broker while it had no cluster.
+    pub fn callers(&self) -> Vec<Caller> {
+        lock(&self.callers).values().cloned().collect()
+    }
+
     /// A broker that ran an older version when this one last met it.
     pub fn older_broker(&self) -> Option<BrokerId> {
         lock(&self.addresses).iter().find(|(_, known)| known.is_older).map(|(id, _)| *id)
+    }
+
+    /// The time on the clock of another broker, as of the last connection to it. Steps of this broker's clock do not affect it.
+    pub fn clock_of(&self, id: BrokerId) -> Option<i64> {
+        let offset_ms = lock(&self.addresses).get(&id)?.clock_offset_ms?;
+        Some(offset_ms.saturating_add(chronik_base_clock::steady_ms()))
+    }
+
+    fn record_clock(&self, id: BrokerId, clock_ms: i64) {
+        let offset_ms = clock_ms.saturating_sub(chronik_base_clock::steady_ms());
+        lock(&self.addresses).entry(id).or_default().clock_offset_ms = Some(offset_ms);
     }
 
     /// Changes when another process of this broker is met.

@@ -30,6 +30,11 @@ pub enum JoinError {
          join the other cluster, start with an empty data directory; to keep this one, correct the seeds"
     )]
     OtherCluster(String),
+    #[error(
+        "this broker has an empty data directory, but does not create a cluster: {0}. To join a cluster, set \
+         controller.quorum.bootstrap.servers. To create one, set chronik.cluster.id to a new id"
+    )]
+    Called(String),
 }
 
 /// Reads the current seeds, if there are any.
@@ -121,7 +126,7 @@ fn why_waiting(join: &Join, has_placement_files: bool, reasons: &str) -> String 
     }
 }
 
-/// Checks that a broker that is the only voter belongs to the cluster of those seeds that answer. It starts without other
+/// Checks that the only broker of a cluster belongs to the cluster of those seeds that answer. It starts without other
 /// brokers, so it would not notice otherwise.
 ///
 /// # Errors

@@ -37,7 +37,7 @@ mod waiting;
 mod wal;
 
 pub use disk::{DiskWal, DiskWalError, read_checkpoint};
-pub use founding::is_founder;
+pub use founding::{LISTENING_TIME, calling_members, is_founder};
 pub use inspection::{Dirs, DiskReport, Disks, InspectError, Mismatch, StoppedDisk};
 pub use joining::{CurrentSeeds, JoinError, Seeds, join_cluster};
 pub use machine::Publisher;

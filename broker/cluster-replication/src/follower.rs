@@ -145,6 +145,7 @@ impl Replication {
             tokio::select! {
                 Some(answered) = session.answers.next() => {
                     let (answers, took) = answered?;
+                    queues.note_answer();
                     let round_trip = || self.round_trips.to(leader, &self.peers);
                     session.window.answered(answers.record_bytes(), took, round_trip);
                     self.append(answers, changed, session);

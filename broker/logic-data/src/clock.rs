@@ -30,6 +30,8 @@ pub const STORE_EVERY_MS: u64 = 60_000;
 const UNSTORED_MS: i64 = 2 * STORE_EVERY_MS as i64;
 /// Smaller deviations are not steps: the two clocks are not read at the same moment.
 const STEP_MIN_MS: i64 = 1_000;
+/// How far a clock may be ahead of the other brokers' before retention follows theirs. Less may be due to the network.
+const TOLERATED_LEAD_MS: i64 = 60_000;
 /// How long the broker must have run after a step ahead until [`Now::confirmed_ms`] follows it.
 const CONFIRMED_AFTER_MS: i64 = 3_600_000;
 /// The most spans that are stored. Above this limit, the two with the smallest step between them are merged.
@@ -197,12 +199,29 @@ impl Now {
         }
         confirmed_ms
     }
+
+    /// Like [`Now::confirmed_ms`], but at most a minute after the time that a majority of all clocks has reached, with those of the
+    /// other brokers. A leader deletes records for all replicas, so its clock alone must not decide.
+    pub fn agreed_ms(&self, mut others_ms: Vec<i64>) -> i64 {
+        others_ms.push(self.clock_ms);
+        others_ms.sort_unstable();
+        let majority_ms = others_ms[(others_ms.len() - 1) / 2];
+        self.confirmed_ms().min(majority_ms.saturating_add(TOLERATED_LEAD_MS))
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::testing::*;
     use super::*;
+
+    #[test]
+    fn a_clock_that_is_ahead_of_the_majority_does_not_count() {
+        let agreed = |own: i64, others: &[i64]| Now::from(own).agreed_ms(others.to_vec());
+        assert_eq!(agreed(YEAR, &[]), YEAR);
+        assert_eq!([agreed(YEAR, &[DAY]), agreed(YEAR, &[DAY, DAY])], [DAY + TOLERATED_LEAD_MS; 2]);
+        assert_eq!([agreed(DAY, &[0, DAY]), agreed(DAY, &[YEAR, YEAR]), agreed(DAY, &[DAY - 5])], [DAY; 3]);
+    }
 
     #[test]
     fn only_the_time_in_which_the_broker_ran_makes_older() {

@@ -19,6 +19,9 @@ pub const COMPARISON_LEVEL: u16 = 15;
 /// From this feature level on, the tier records the damage at which uploads wait, and the losses that were accepted.
 pub const TIER_LOSSES_LEVEL: u16 = 15;
 
+/// From this feature level on, a segment may end within a run of the WAL. Release 0.3.0 would not copy the rest of that run.
+pub const DIVIDED_RUNS_LEVEL: u16 = 15;
+
 /// Metadata below this level ignored `unclean.leader.election.enable`, and did not record a partition's last leader. Only the
 /// replay of old records and the migration need it.
 pub const SAFE_DEFAULTS_LEVEL: u16 = 6;

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::kafka::{self, Meaning};
 use super::keys::env_name;
-use super::values::Values;
-use super::{ConfigError, KEYS, Key, Source, authentication, find, tls};
+use super::values::{Values, profile_key};
+use super::{ConfigError, KEYS, Key, Source, authentication, find, kraft, tls};
 
 /// Variables that are not configuration keys: the log filter, and the defaults of the command line tools.
 const OTHER_VARIABLES: [&str; 3] = ["CHRONIK_LOG", "CHRONIK_BOOTSTRAP", "CHRONIK_COMMAND_CONFIG"];
@@ -17,16 +17,26 @@ const ALIASES: [(&str, &str); 3] = [
     ("KAFKA_KRAFT_CLUSTER_ID", "chronik.cluster.id"),
 ];
 
+/// How the names of variables begin that applications commonly have for their clients. Without `--kafka-environment`, they are
+/// not taken to be meant for the broker.
+const CLIENT_VARIABLES: [&str; 5] = [
+    "KAFKA_PORT",
+    "KAFKA_COMPRESSION_TYPE",
+    "KAFKA_SASL_JAAS_CONFIG",
+    "KAFKA_SSL_KEY",
+    "KAFKA_SSL_TRUSTSTORE",
+];
+
 /// The prefix of Bitnami's variables. Apache's and Confluent's is `KAFKA_`.
 const BITNAMI: &str = "KAFKA_CFG_";
 
 type Environment = BTreeMap<String, String>;
 
-/// Kafka's variables apply only on request: a broker that has always ignored `KAFKA_LOG_DIRS` must not change its directory.
+/// Kafka's variables apply only on request, because clients on the same machine use some of their names, too.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum KafkaVariables {
     Applied,
-    Ignored,
+    Refused,
 }
 
 /// A variable of Kafka's images, and the broker key that it sets.
@@ -36,7 +46,8 @@ struct Setting<'a> {
     value: &'a str,
 }
 
-/// Adds the settings in the environment to `values`. Returns warnings about the variables that are ignored.
+/// Adds the settings in the environment to `values`. A variable that names a setting and would have no effect is an error.
+/// Returns warnings about the other variables that are ignored.
 pub(super) fn apply(
     environment: &Environment,
     kafka_variables: KafkaVariables,
@@ -45,7 +56,10 @@ pub(super) fn apply(
 ) -> Vec<String> {
     let mut warnings = match kafka_variables {
         KafkaVariables::Applied => apply_kafka_variables(environment, values, errors),
-        KafkaVariables::Ignored => ignored_kafka_variables(environment).into_iter().collect(),
+        KafkaVariables::Refused => {
+            errors.extend(unapplied_kafka_variables(environment));
+            Vec::new()
+        }
     };
 
     // Chronik's own variables come later, and so take precedence.
@@ -61,7 +75,14 @@ pub(super) fn apply(
         }
     }
 
-    warnings.extend(unknown_variables(environment));
+    // An unknown name cannot be an error: other programs, and Kubernetes, may make such variables.
+    for name in unknown_variables(environment) {
+        match advice_for(name) {
+            Some(advice) => errors.push(ConfigError::IgnoredVariable { name: name.clone(), advice }),
+            None => warnings
+                .push(format!("environment variable {name} matches no configuration key and is ignored")),
+        }
+    }
     warnings
 }
 
@@ -106,19 +127,25 @@ fn apply_kafka_variables(
     warnings
 }
 
-/// A warning about the variables that would set a key if those of Kafka's images were applied.
-fn ignored_kafka_variables(environment: &Environment) -> Option<String> {
-    let names = with_kafka_prefix(environment).map(|(name, _)| name.as_str());
-    let settings: Vec<&str> = names.filter(|name| kafka_key(name).is_some()).collect();
-    if settings.is_empty() {
-        return None;
-    }
+/// Errors for the variables that would have an effect if those of Kafka's images were applied.
+fn unapplied_kafka_variables(environment: &Environment) -> impl Iterator<Item = ConfigError> {
+    let names = with_kafka_prefix(environment).map(|(name, _)| name);
+    let is_for_clients = |name: &str| CLIENT_VARIABLES.iter().any(|prefix| name.starts_with(prefix));
+    names
+        .filter(move |name| !is_for_clients(name) && kafka_key(name).is_some_and(|key| has_effect(&key)))
+        .map(|name| {
+            let advice = "start the broker with --kafka-environment, or remove the variable".to_string();
+            ConfigError::IgnoredVariable { name: name.clone(), advice }
+        })
+}
 
-    let names = settings.join(", ");
-    Some(format!(
-        "these environment variables are ignored unless the broker is started with --kafka-environment: \
-         {names}"
-    ))
+/// Whether a broker applies or checks the value of this key.
+fn has_effect(key: &str) -> bool {
+    find(key).is_some()
+        || tls::is_key(key)
+        || authentication::is_key(key)
+        || key == kraft::VOTERS
+        || matches!(kafka::meaning(key), Some(Meaning::Sets(..) | Meaning::Unsupported { .. }))
 }
 
 /// Warnings about variables whose key a later one sets to another value.
@@ -170,32 +197,33 @@ fn is_from_kubernetes(name: &str, value: &str) -> bool {
         || name.ends_with("_PORT") && value.contains("://")
 }
 
-/// Warnings about `CHRONIK_…` variables that set nothing. They cannot be errors, since Kubernetes makes such variables
-/// for Services.
-fn unknown_variables(environment: &Environment) -> Vec<String> {
+/// The `CHRONIK_…` variables that set nothing.
+fn unknown_variables(environment: &Environment) -> impl Iterator<Item = &String> {
     let known: BTreeSet<String> =
         KEYS.iter().map(Key::env_name).chain(tls::variables().map(|(name, _)| name)).collect();
     let ours = environment
         .iter()
         .filter(|(name, value)| name.starts_with("CHRONIK_") && !is_from_kubernetes(name, value));
-    let ours = ours
-        .map(|(name, _)| name)
-        .filter(|name| !OTHER_VARIABLES.contains(&name.as_str()) && !name.starts_with("CHRONIK_TEST_"));
-    let warning = |name: &String| {
-        let advice =
-            replacement(name).map(|key| format!("; set {key} with {}", env_name(key))).unwrap_or_default();
-        format!("environment variable {name} matches no configuration key and is ignored{advice}")
-    };
-    ours.filter(|name| !known.contains(*name)).map(warning).collect()
+    ours.map(|(name, _)| name).filter(move |name| {
+        !known.contains(*name)
+            && !OTHER_VARIABLES.contains(&name.as_str())
+            && !name.starts_with("CHRONIK_TEST_")
+    })
 }
 
-/// The key to use for a variable that is named after another key of Kafka, such as `log.retention.hours`.
-fn replacement(variable: &str) -> Option<&'static str> {
+/// What to do instead, if the variable is named after a setting that has no such variable, such as `log.retention.hours`.
+fn advice_for(variable: &str) -> Option<String> {
     let key = variable.strip_prefix("CHRONIK_")?.to_lowercase().replace('_', ".");
-    match kafka::meaning(&key) {
+    let replacement = match kafka::meaning(&key) {
         Some(Meaning::Sets(key, _)) => Some(key),
         _ => find(&key).map(|key| key.name),
+    };
+    if let Some(key) = replacement {
+        return Some(format!("set {key} with {}", env_name(key)));
     }
+    let is_profile_field = profile_key(&format!("chronik.{key}")).is_some();
+    (has_effect(&key) || is_profile_field || key.starts_with("listener.name."))
+        .then(|| "put the setting into the configuration file".to_string())
 }
 
 #[cfg(test)]

@@ -335,7 +335,7 @@ static OWN: &[Key] = &[
         },
         "Whether brokers use mutual TLS among themselves. With allowed, this broker accepts connections with and \
          without TLS. With preferred, it also uses TLS for the connections that it opens. With required, it also \
-         rejects connections without TLS.",
+         rejects connections without TLS. A secured broker with a peer listener must set this key.",
     ),
     key(
         SEEDS,

@@ -3,16 +3,18 @@
 
 use std::path::Path;
 
-use chronik_cluster_peer::TlsMode;
 use chronik_logic_data::metadata::SecurityProtocol;
 use chronik_store_disk::directory::identity;
 
 use super::keys::SEEDS;
+use super::tls::PEER_TLS;
 use super::values::Values;
 use super::{Config, ConfigError, HostPort, ProcessContext, Source, default_data_dir, find, listeners};
 
-const VOTERS: &str = "controller.quorum.voters";
+pub(super) const VOTERS: &str = "controller.quorum.voters";
 pub(super) const CONTROLLER_LISTENERS: &str = "controller.listener.names";
+const OFFSETS_FACTOR: &str = "offsets.topic.replication.factor";
+const ZOOKEEPER: &str = "zookeeper.connect";
 const PEER_LISTENER: &str = "chronik.peer.listener";
 
 /// A member of Kafka's controller quorum. `controller.quorum.bootstrap.servers` has no ids.
@@ -21,8 +23,8 @@ struct Voter {
     address: HostPort,
 }
 
-/// Derives the keys for other brokers from those for Kafka's controllers, unless `chronik.peer.listener` is set. A broker that
-/// stays alone although its configuration names other nodes gets a warning.
+/// Derives the keys for other brokers from those for Kafka's controllers, unless `chronik.peer.listener` is set. It is an error
+/// if the broker would stay alone although its configuration names other nodes.
 pub(super) fn apply(
     config: &mut Config,
     values: &mut Values,
@@ -40,7 +42,7 @@ pub(super) fn apply(
     let Some((key, text)) =
         [VOTERS, SEEDS].into_iter().filter_map(list).find(|(_, text)| !text.trim().is_empty())
     else {
-        return;
+        return errors.extend(zookeeper_error(values));
     };
 
     match derive(config, values, process, &text) {
@@ -53,11 +55,24 @@ pub(super) fn apply(
                 set_unless_set(config, values, name, value, Source::Derived(key), errors);
             }
         }
-        Err(why) => config.warnings.push(format!(
-            "{key} has no effect, so this broker is a cluster of its own: {why}. To form one cluster, set \
-             {PEER_LISTENER} on all brokers, and {SEEDS} on all but the first"
-        )),
+        Err(why) => errors.push(ConfigError::CannotJoin { key, why }),
     }
+}
+
+/// Brokers cannot find each other through ZooKeeper. Its address does not say how many there are, so this looks for signs of
+/// others: a replication factor above 1, or an id above 1 unless the offsets explicitly have one replica.
+fn zookeeper_error(values: &Values) -> Option<ConfigError> {
+    values.without_effect.get(ZOOKEEPER).filter(|address| !address.trim().is_empty())?;
+    let number = |key: &str| values.set.get(key).and_then(|(value, _)| value.trim().parse::<i64>().ok());
+    let mut signs = vec!["default.replication.factor", OFFSETS_FACTOR];
+    if number(OFFSETS_FACTOR) != Some(1) {
+        signs.push("broker.id");
+    }
+    let sign = signs.into_iter().find(|key| number(key) > Some(1))?;
+    let why = format!(
+        "{sign} suggests that there are other brokers, and Chronik does not use ZooKeeper to find them"
+    );
+    Some(ConfigError::CannotJoin { key: ZOOKEEPER, why })
 }
 
 fn set_unless_set(
@@ -103,11 +118,9 @@ fn derive(
     let this = this.ok_or("it does not name this broker")?;
     let (name, bind) = listener.ok_or_else(|| format!("no listener is in {CONTROLLER_LISTENERS}"))?;
 
-    // The peer port gives access to all records, so it must not be less protected than the file asks for.
-    if config.protocol_of(&name) != SecurityProtocol::Plaintext
-        && config.raw.peer_tls != Some(TlsMode::Required)
-    {
-        return Err(format!("listener {name} is secured, which needs chronik.peer.tls=required"));
+    // The peer port gives access to all records, so it is less protected than the file asks for only on request.
+    if config.protocol_of(&name) != SecurityProtocol::Plaintext && !values.set.contains_key(PEER_TLS) {
+        return Err(format!("listener {name} is secured, which needs {PEER_TLS}=required"));
     }
     // Brokers whose directories have each founded a cluster of their own cannot be merged into one.
     let data_dir = config.raw.data_dir.clone().or_else(|| default_data_dir(process));

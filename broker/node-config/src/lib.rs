@@ -42,7 +42,7 @@ use std::path::{Path, PathBuf};
 pub use args::BrokerArgs;
 pub use audit::{AuditConfig, Destination};
 pub use authentication::Authentication;
-pub use check::check_file;
+pub use check::check;
 use chronik_base_protocol::ids::BrokerId;
 use chronik_cluster_peer::TlsMode;
 use chronik_logic_data::flow::direct::DirectMode;
@@ -236,6 +236,20 @@ pub enum ConfigError {
     Tls { listener: String, why: String },
     #[error("authentication of listener {listener}: {why}")]
     Authentication { listener: String, why: String },
+    #[error(
+        "{key} names other nodes, but this broker would be a cluster of its own: {why}. To form one cluster, set \
+         chronik.peer.listener on all brokers, and controller.quorum.bootstrap.servers on all but the first. To run \
+         this broker alone, remove {key}"
+    )]
+    CannotJoin { key: &'static str, why: String },
+    #[error(
+        "this broker is secured, but whoever reaches its peer port {0} could act as a broker and read all records and \
+         password hashes. Set chronik.peer.tls=required with certificates for the peer port, or allowed in a running \
+         cluster. If only brokers can reach that port, set chronik.peer.tls=disabled"
+    )]
+    OpenPeerPort(String),
+    #[error("environment variable {name} would have no effect: {advice}")]
+    IgnoredVariable { name: String, advice: String },
     #[error("--set {0:?}: expected NAME=VALUE")]
     BadSet(String),
     #[error("configuration file {path}: {why}")]
@@ -267,6 +281,9 @@ pub struct ProcessContext {
     pub is_root: bool,
     /// Whether a volume is mounted on `/var/lib/chronik`.
     pub has_data_volume: bool,
+    pub is_container: bool,
+    /// Whether a directory outlives the container.
+    pub is_on_volume: Option<fn(&Path) -> bool>,
     /// The name that clients may know the machine by.
     pub host_name: Option<String>,
     /// The memory limit of the container, in bytes.
@@ -293,6 +310,8 @@ impl ProcessContext {
             environment: BTreeMap::new(),
             is_root: rustix::process::geteuid().is_root(),
             has_data_volume: data_dir::has_volume(),
+            is_container: data_dir::is_container(std::env::var("HOME").ok().as_ref()),
+            is_on_volume: Some(chronik_store_disk::directory::mounts::is_on_volume),
             host_name: optional(host_name.trim()),
             memory_limit: memory::limit(Path::new("/")),
             cores: std::thread::available_parallelism().map_or(0, usize::from),
@@ -325,7 +344,7 @@ impl Config {
         }
 
         let kafka_variables =
-            if args.kafka_environment { KafkaVariables::Applied } else { KafkaVariables::Ignored };
+            if args.kafka_environment { KafkaVariables::Applied } else { KafkaVariables::Refused };
         let warnings = environment::apply(&process.environment, kafka_variables, &mut values, &mut errors);
 
         for (flag, name, value) in args.keys() {
@@ -424,7 +443,7 @@ impl Config {
         }
         tier::check(config, &mut values, &mut errors);
         config.tls = tls::load(config, &mut values, &mut errors);
-        config.warnings.extend(tls::open_peer_port(config));
+        tls::check_peer_port(config, &values, &mut errors);
 
         // Connections with TLS take more memory.
         if let Some(limit) = process.memory_limit {

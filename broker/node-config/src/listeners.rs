@@ -430,8 +430,8 @@ mod tests {
         assert_eq!(seeds("127.0.0.2:9095", "", "127.0.0.1:9095,127.0.0.2:9095"), ["127.0.0.1:9095"]);
         assert_eq!(seeds("0.0.0.0:9095", "b1:9095", "127.0.0.1:9095"), [""; 0]);
         assert_eq!(seeds("0.0.0.0:9095", "b1:9095", "b1:9095,b2:9095,b3:9095"), ["b2:9095", "b3:9095"]);
-        // Without a peer listener, the key is one of Kafka that has no effect.
-        let alone = of(&[("controller.quorum.bootstrap.servers", "anything")]).unwrap();
+        // Without a peer listener, the key is one of Kafka, which has no effect if it names only this broker.
+        let alone = of(&[("controller.quorum.bootstrap.servers", "localhost:9093")]).unwrap();
         assert!(alone.seeds.is_empty() && alone.peer_listener.is_none() && alone.set_keys.is_empty());
         for (settings, word) in [
             ([("chronik.peer.listener", "0.0.0.0:1"), ("broker.id", "1")], "set chronik.peer.advertised"),

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use chronik_logic_data::flow::profile;
 use chronik_logic_data::metadata::config::{CORDONED, ConfigError as SettingError, check_cordoned, groups};
 
+use super::data_dir::check_kept;
 use super::values::{Values, has_placeholder, profile_key};
 use super::{Config, ConfigError, Listener, ProcessContext, default_data_dir, kraft, listeners};
 
@@ -61,7 +62,7 @@ impl Config {
         self.resolve_set_keys(&mut checks);
 
         match self.raw.data_dir.clone().or_else(|| default_data_dir(process)) {
-            Some(dir) => self.resolve_directories(dir, &mut checks),
+            Some(dir) => self.resolve_directories(dir, process, &mut checks),
             None => checks.errors.push(ConfigError::NoDataDir),
         }
     }
@@ -131,15 +132,9 @@ impl Config {
                 ));
             }
         }
-
-        for (key, (value, _)) in &values.set {
-            if key.ends_with(".dir") && value.starts_with(['"', '\'']) {
-                self.warnings.push(format!("{key}={value}: the quotes are part of the directory's name"));
-            }
-        }
     }
 
-    /// Goes through all keys that were set: rejects placeholders, and builds the WAL profiles from their fields.
+    /// Goes through all keys that were set: rejects placeholders and quoted directories, and builds the WAL profiles from their fields.
     fn resolve_set_keys(&mut self, checks: &mut Checks<'_>) {
         self.wal_profiles =
             profile::built_in().into_iter().map(|(name, (profile, _))| (name.to_string(), profile)).collect();
@@ -148,6 +143,12 @@ impl Config {
             // Kafka would replace the placeholder. Here, a key that takes any text would accept it literally.
             if has_placeholder(value) {
                 checks.reject(key, "write the value itself: config.providers have no effect");
+            }
+
+            if key.ends_with(".dir") && value.starts_with(['"', '\'']) {
+                let why = "remove the quotes, which would be part of the directory's name. If a directory with that \
+                           name has data, move it";
+                checks.reject(key, why);
             }
 
             // A new profile is a copy of the default one; `Values::add` has already checked the name.
@@ -169,11 +170,22 @@ impl Config {
     }
 
     /// The metadata and the WAL are inside the data directory, unless they have their own.
-    fn resolve_directories(&mut self, data_dir: PathBuf, checks: &mut Checks<'_>) {
+    fn resolve_directories(&mut self, data_dir: PathBuf, process: &ProcessContext, checks: &mut Checks<'_>) {
         self.metadata_dir = self.raw.metadata_dir.clone().unwrap_or_else(|| data_dir.join("metadata"));
         self.wal_dir = self.raw.wal_dir.clone().unwrap_or_else(|| data_dir.join("wal"));
         if self.metadata_dir == data_dir || self.metadata_dir == self.wal_dir {
             checks.reject("chronik.metadata.dir", "must be a directory of its own");
+        }
+
+        let own_directories = [
+            ("chronik.data.dir", Some(&data_dir)),
+            ("chronik.wal.dir", self.raw.wal_dir.as_ref()),
+            ("chronik.metadata.dir", self.raw.metadata_dir.as_ref()),
+        ];
+        for (key, dir) in own_directories {
+            if let Some(Err(why)) = dir.map(|dir| check_kept(dir, process)) {
+                checks.reject(key, why);
+            }
         }
 
         let (cordoned, _) = checks.values.get(CORDONED);

@@ -131,9 +131,9 @@ fn a_broker_starts_with_the_file_of_kafka() {
         "process.roles",
     ];
     assert_eq!(ignored, roles);
-    let zookeeper = "broker.id=0\nbroker.id=3\nlog.dirs=/tmp/k\nzookeeper.connect=localhost:2181\n\
+    let zookeeper = "broker.id=3\nbroker.id=0\nlog.dirs=/tmp/k\nzookeeper.connect=localhost:2181\n\
                      listener.name.plaintext.ssl.client.auth=none\nlog.cleaner.enable=TRUE\nauthorizer.class.name=\n";
-    assert_eq!(properties(zookeeper).unwrap().broker_id, BrokerId(3), "the last one counts");
+    assert_eq!(properties(zookeeper).unwrap().broker_id, BrokerId(0), "the last one counts");
 }
 
 #[test]
@@ -205,11 +205,22 @@ fn settings_that_contradict_each_other_without_harm_are_a_warning() {
     for (text, words) in [
         ("offsets.topic.replication.factor=3", "cannot be created"),
         ("log.cleaner.min.compaction.lag.ms=9\nlog.cleaner.max.compaction.lag.ms=8", "may come late"),
-        ("chronik.data.dir=\"/data\"", "quotes"),
-        ("controller.quorum.bootstrap.servers=localhost:9093,two.example:9093", "a cluster of its own"),
     ] {
         let warnings = properties(text).unwrap().warnings;
         assert!(matches!(&warnings[..], [one] if one.contains(words)), "{warnings:?}");
+    }
+}
+
+#[test]
+fn settings_that_would_not_do_what_they_say_prevent_the_start() {
+    for (text, words) in [
+        ("chronik.data.dir=\"/data\"", "remove the quotes"),
+        ("controller.quorum.bootstrap.servers=localhost:9093,two.example:9093", "a cluster of its own"),
+        ("zookeeper.connect=zk:2181\nbroker.id=2", "remove zookeeper.connect"),
+        ("zookeeper.connect=zk:2181\noffsets.topic.replication.factor=3", "remove zookeeper.connect"),
+    ] {
+        let why = properties(text).unwrap_err().to_string();
+        assert!(why.contains(words), "{why}");
     }
 }
 
@@ -253,7 +264,8 @@ fn what_chronik_does_not_do_is_refused_with_a_way_out() {
 fn a_file_is_checked_without_a_start() {
     let file = file(".conf", &COMBINED.replace("/srv/kafka", "/nonexistent/kafka"));
     let process = ProcessContext { host_name: Some("this".into()), ..process(&[]) };
-    let (report, result) = check_file(file.path().into(), &process);
+    let (report, result) =
+        check(&BrokerArgs { config: Some(file.path().into()), ..BrokerArgs::default() }, &process);
     assert_eq!(result, Ok(()));
     for line in [
         "clients connect to: PLAINTEXT://this:9092",
@@ -266,7 +278,9 @@ fn a_file_is_checked_without_a_start() {
     let kafkas = tempfile::tempdir().unwrap();
     std::fs::write(kafkas.path().join("meta.properties"), "").unwrap();
     let used = COMBINED.replace("/srv/kafka", kafkas.path().to_str().unwrap());
-    let (_, refused) = check_file(self::file(".properties", &used).path().into(), &process);
+    let used = self::file(".properties", &used);
+    let (_, refused) =
+        check(&BrokerArgs { config: Some(used.path().into()), ..BrokerArgs::default() }, &process);
     assert!(refused.unwrap_err().to_string().contains("the data of Apache Kafka"));
 }
 
@@ -456,9 +470,9 @@ fn variables_of_kafka_images_are_applied_on_request_and_named_otherwise() {
         ("KAFKA_SERVICE_HOST", "10.0.0.1"),
     ]);
     let load = |kafka_environment| {
-        Config::load(&BrokerArgs { kafka_environment, ..BrokerArgs::default() }, &environment).unwrap()
+        Config::load(&BrokerArgs { kafka_environment, ..BrokerArgs::default() }, &environment)
     };
-    let applied = load(true);
+    let applied = load(true).unwrap();
     assert_eq!(
         (applied.broker_id, applied.cluster_id.as_deref()),
         (BrokerId(7), Some("4L6g3nShT-eMCtK--X86sw"))
@@ -471,24 +485,23 @@ fn variables_of_kafka_images_are_applied_on_request_and_named_otherwise() {
     assert!(
         matches!(&applied.warnings[..], [only] if only.ends_with(": KAFKA_BOOTSTRAP_SERVERS, KAFKA_HEAP_OPTS"))
     );
-    let ignored = load(false);
-    assert_eq!((ignored.broker_id, ignored.cluster_id), (BrokerId(1), None));
-    let [warning] = &ignored.warnings[..] else { panic!("{:?}", ignored.warnings) };
-    assert!(
-        warning.contains("--kafka-environment: KAFKA_CFG_LOG_RETENTION_MS, KAFKA_CFG_NODE_ID,"),
-        "{warning}"
-    );
-    assert!(!warning.contains("KAFKA_PORT") && !warning.contains("BOOTSTRAP"), "{warning}");
+    let why = load(false).unwrap_err().to_string();
+    assert!(why.contains("KAFKA_CFG_NODE_ID") && why.contains("--kafka-environment"), "{why}");
+    assert!(!why.contains("KAFKA_HEAP_OPTS") && !why.contains("NETWORK_THREADS"), "{why}");
 }
 
 #[test]
-fn a_variable_that_is_named_after_a_key_of_kafka_names_its_replacement() {
+fn a_variable_that_is_named_after_a_setting_takes_effect_or_prevents_the_start() {
     for (variable, advice) in [
         ("CHRONIK_LOG_RETENTION_HOURS", "CHRONIK_LOG_RETENTION_MS"),
         ("CHRONIK_NODE_ID", "CHRONIK_BROKER_ID"),
+        ("CHRONIK_DELETE_TOPIC_ENABLE", "the configuration file"),
+        ("CHRONIK_LISTENER_NAME_SSL_SSL_CLIENT_AUTH", "the configuration file"),
+        ("CHRONIK_WAL_PROFILE_MINE_ACK", "the configuration file"),
+        ("KAFKA_AUTHORIZER_CLASS_NAME", "--kafka-environment, or remove the variable"),
     ] {
-        let warnings = Config::load(&BrokerArgs::default(), &process(&[(variable, "2")])).unwrap().warnings;
-        assert!(matches!(&warnings[..], [only] if only.ends_with(advice)), "{warnings:?}");
+        let why = Config::load(&BrokerArgs::default(), &process(&[(variable, "2")])).unwrap_err().to_string();
+        assert!(why.contains(variable) && why.ends_with(advice), "{why}");
     }
 }
 
@@ -500,9 +513,13 @@ fn a_broker_id_of_minus_one_is_not_set() {
 
 /// The file of the second node of a KRaft cluster, with more lines.
 fn kraft(more: &str) -> Config {
+    try_kraft(more).unwrap()
+}
+
+fn try_kraft(more: &str) -> Result<Config, String> {
     let node =
         "node.id=2\nlisteners=PLAINTEXT://:9092,CONTROLLER://:9093\ncontroller.listener.names=CONTROLLER";
-    properties(&format!("{node}\n{more}")).unwrap()
+    properties(&format!("{node}\n{more}")).map_err(|e| e.to_string())
 }
 
 const VOTERS: &str = "controller.quorum.voters=1@a:9093, 2@b:9093,3@c:9093";
@@ -529,7 +546,7 @@ fn the_voters_of_kraft_become_the_seeds() {
 }
 
 #[test]
-fn a_broker_that_ignores_other_voters_says_why() {
+fn a_broker_that_cannot_join_the_other_voters_does_not_start() {
     for alone in
         ["controller.quorum.voters=2@kafka:9093", "controller.quorum.bootstrap.servers=localhost:9099"]
     {
@@ -546,12 +563,7 @@ fn a_broker_that_ignores_other_voters_says_why() {
         (format!("{VOTERS}\nlistener.security.protocol.map=CONTROLLER:SSL"), "chronik.peer.tls=required"),
         (format!("{VOTERS}\nlog.dirs={}", used.path().display()), "created without these voters"),
     ] {
-        let c = kraft(&more);
-        assert!(c.peer_listener.is_none() && c.seeds.is_empty(), "{more}");
-        assert!(
-            c.warnings[0].contains("a cluster of its own") && c.warnings[0].contains(why),
-            "{:?}",
-            c.warnings
-        );
+        let refusal = try_kraft(&more).unwrap_err();
+        assert!(refusal.contains("a cluster of its own") && refusal.contains(why), "{refusal}");
     }
 }

@@ -11,10 +11,12 @@ use chronik_cluster_peer::{PEER_LISTENER, PeerTls, TlsMode};
 use chronik_logic_data::metadata::SecurityProtocol;
 
 use super::values::Values;
-use super::{Config, ConfigError, Listener, authentication, kafka};
+use super::{Config, ConfigError, HostPort, Listener, authentication, kafka};
 
 /// The admin server's name in `listener.name.NAME.ssl.*`.
 const ADMIN: &str = "ADMIN";
+
+pub(super) const PEER_TLS: &str = "chronik.peer.tls";
 
 /// The ports with TLS.
 #[derive(Clone, Debug, Default)]
@@ -133,16 +135,29 @@ impl Loader<'_> {
     }
 }
 
-/// A warning if clients are checked, but whoever reaches the port between brokers is not.
-pub(super) fn open_peer_port(config: &Config) -> Option<String> {
-    let mut names = config.listeners.iter().map(|l| l.name.as_str()).chain([PEER_LISTENER]);
-    let is_secured = config.authorizer.is_some()
-        || names.any(|name| config.protocol_of(name) != SecurityProtocol::Plaintext);
-    let peer = config.peer_listener.as_ref()?;
-    (is_secured && config.raw.peer_tls != Some(TlsMode::Required)).then(|| {
-        format!(
-            "whoever reaches {} can act as a broker and read all records, until chronik.peer.tls is required",
+/// If clients are checked, the port between brokers may stay open only on request: `chronik.peer.tls` must be set, to any value.
+pub(super) fn check_peer_port(config: &mut Config, values: &Values, errors: &mut Vec<ConfigError>) {
+    let Some(peer) = &config.peer_listener else { return };
+    let is_secured = |name: &str| config.protocol_of(name) != SecurityProtocol::Plaintext;
+    let asks_for_protection = config.authorizer.is_some() || is_secured(PEER_LISTENER);
+    if !asks_for_protection && !config.listeners.iter().any(|listener| is_secured(&listener.name)) {
+        return;
+    }
+
+    // Without ACLs, whoever reaches the peer port may already do everything through a plaintext listener on the same address.
+    let is_beside_peer_port = |bind: &HostPort| bind.is_wildcard() || bind.host == peer.bind.host;
+    let is_open_anyway = !asks_for_protection
+        && config
+            .listeners
+            .iter()
+            .any(|listener| !is_secured(&listener.name) && is_beside_peer_port(&listener.bind));
+
+    if !is_open_anyway && !values.set.contains_key(PEER_TLS) {
+        errors.push(ConfigError::OpenPeerPort(peer.bind.to_string()));
+    } else if config.raw.peer_tls != Some(TlsMode::Required) {
+        config.warnings.push(format!(
+            "whoever reaches {} can act as a broker and read all records, until {PEER_TLS} is required",
             peer.bind
-        )
-    })
+        ));
+    }
 }

@@ -25,8 +25,24 @@ pub struct KeySet {
     token_file: Option<PathBuf>,
     interval: Duration,
     keys: ArcSwap<Vec<Value>>,
-    /// When the last refresh ended, and whether it succeeded.
-    last: Mutex<Option<(Instant, bool)>>,
+    /// Locked during a refresh.
+    last: Mutex<Option<Refresh>>,
+    freshness: ArcSwap<Freshness>,
+}
+
+#[derive(Clone, Copy)]
+struct Refresh {
+    began: Instant,
+    succeeded: bool,
+}
+
+/// How current the keys are.
+#[derive(Clone, Copy)]
+pub struct Freshness {
+    /// When the keys were last read. If that has never succeeded, when the broker started.
+    pub read_at: Instant,
+    /// Whether the last attempt has failed.
+    pub is_failing: bool,
 }
 
 impl KeySet {
@@ -46,11 +62,16 @@ impl KeySet {
             interval,
             keys: ArcSwap::from_pointee(keys),
             last: Mutex::default(),
+            freshness: ArcSwap::from_pointee(Freshness { read_at: Instant::now(), is_failing: false }),
         })
     }
 
     pub(super) fn current(&self) -> Arc<Vec<Value>> {
         self.keys.load_full()
+    }
+
+    pub fn freshness(&self) -> Freshness {
+        **self.freshness.load()
     }
 
     /// Keeps the keys up to date. Runs until dropped.
@@ -60,15 +81,21 @@ impl KeySet {
         }
     }
 
-    /// Reads the keys, unless that has just been tried. Returns whether it succeeded.
+    /// Reads the keys, or waits for a refresh that begins after this call: an earlier one may have missed a new key. Returns
+    /// whether it succeeded.
     pub(super) async fn refresh(&self) -> bool {
+        let asked = Instant::now();
         let mut last = self.last.lock().await;
-        if let Some((_, succeeded)) = last.filter(|(at, _)| at.elapsed() < PAUSE) {
-            return succeeded;
+        if let Some(Refresh { began, succeeded }) = *last {
+            if began >= asked {
+                return succeeded;
+            }
+            sleep(PAUSE.saturating_sub(began.elapsed())).await;
         }
 
         // Recorded in advance, because the connection that waits for the refresh may be closed before it ends.
-        *last = Some((Instant::now(), false));
+        let began = Instant::now();
+        *last = Some(Refresh { began, succeeded: false });
         let read = self.fetch().await.and_then(|text| parse(&text));
         let succeeded = read.is_ok();
         match read {
@@ -80,7 +107,9 @@ impl KeySet {
             ),
         }
 
-        *last = Some((Instant::now(), succeeded));
+        *last = Some(Refresh { began, succeeded });
+        let read_at = if succeeded { began } else { self.freshness().read_at };
+        self.freshness.store(Arc::new(Freshness { read_at, is_failing: !succeeded }));
         succeeded
     }
 

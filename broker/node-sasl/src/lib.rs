@@ -43,6 +43,9 @@ pub enum AuthError {
     NotSignedJwt,
     #[error("the token is not signed with a key of sasl.oauthbearer.jwks.endpoint.url")]
     UnknownSigningKey,
+    /// The token may be valid, so the client must not be told that it is wrong.
+    #[error("the token cannot be checked, because sasl.oauthbearer.jwks.endpoint.url cannot be read")]
+    SigningKeysUnavailable,
     /// The token is signed correctly, but one of its claims is not accepted.
     #[error("{0}")]
     Claims(String),
@@ -81,6 +84,17 @@ pub enum Verifier {
     PlainStored,
     Scram(ScramMechanism),
     OAuth(Arc<oauth::OAuth>),
+}
+
+impl Verifier {
+    /// The mechanisms of the credentials in the metadata that it checks, if any.
+    pub fn stored_credentials(&self) -> Option<Vec<ScramMechanism>> {
+        match self {
+            Verifier::PlainStored => Some(ScramMechanism::ALL.to_vec()),
+            Verifier::Scram(mechanism) => Some(vec![*mechanism]),
+            Verifier::Plain(_) | Verifier::OAuth(_) => None,
+        }
+    }
 }
 
 /// The result of a successful authentication.

@@ -26,9 +26,13 @@ impl OAuth {
         let is_signed = || self.keys.current().iter().any(|key| token.verify(key).is_some());
         if !is_signed() {
             // The issuer may have a new key.
-            self.keys.refresh().await;
+            let is_current = self.keys.refresh().await;
             if !is_signed() {
-                return Err(AuthError::UnknownSigningKey);
+                return Err(if is_current {
+                    AuthError::UnknownSigningKey
+                } else {
+                    AuthError::SigningKeysUnavailable
+                });
             }
         }
 
@@ -73,37 +77,77 @@ impl Token<'_> {
 
     /// `Some` if the token is signed with this key (RFC 7517).
     fn verify(&self, key: &Value) -> Option<()> {
-        let differs = |name: &str| {
-            !key[name].is_null() && !self.header[name].is_null() && key[name] != self.header[name]
-        };
-        if differs("kid") || differs("alg") {
+        // As in Kafka, the key's own `alg` does not count: issuers give one key for all algorithms of its type.
+        let (of_key, of_token) = (&key["kid"], &self.header["kid"]);
+        if !of_key.is_null() && !of_token.is_null() && of_key != of_token {
             return None;
         }
 
-        let part = |name: &str| decode(key[name].as_str()?);
+        // Some issuers use the standard alphabet of Base64, and write numbers with a sign byte or without leading zeros.
+        let part = |name: &str| decode(&key[name].as_str()?.replace('+', "-").replace('/', "_"));
+        let number =
+            |name: &str| Some(part(name)?.into_iter().skip_while(|byte| *byte == 0).collect::<Vec<u8>>());
         let rsa = |algorithm| {
-            // Some issuers put a zero sign byte before the modulus.
-            let n: Vec<u8> = part("n")?.into_iter().skip_while(|byte| *byte == 0).collect();
-            RsaPublicKeyComponents { n, e: part("e")? }.verify(algorithm, self.signed, &self.signature).ok()
+            let key = RsaPublicKeyComponents { n: number("n")?, e: number("e")? };
+            key.verify(algorithm, self.signed, &self.signature).ok()
         };
         let curve = |algorithm: &'static dyn signature::VerificationAlgorithm, point: Vec<u8>| {
             UnparsedPublicKey::new(algorithm, point).verify(self.signed, &self.signature).ok()
         };
-        let point = || Some([vec![4], part("x")?, part("y")?].concat());
+        let coordinate = |name: &str, bytes: usize| {
+            let number = number(name)?;
+            Some([vec![0; bytes.checked_sub(number.len())?], number].concat())
+        };
+        let point = |bytes| Some([vec![4], coordinate("x", bytes)?, coordinate("y", bytes)?].concat());
 
         // The algorithm must fit the type of the key, so that a token cannot choose how a key is interpreted.
-        match (self.header["alg"].as_str()?, key["crv"].as_str().or(key["kty"].as_str())?) {
+        match (
+            self.header["alg"].as_str()?,
+            key["kty"].as_str().filter(|kind| *kind == "RSA").or(key["crv"].as_str())?,
+        ) {
             ("RS256", "RSA") => rsa(&signature::RSA_PKCS1_2048_8192_SHA256),
             ("RS384", "RSA") => rsa(&signature::RSA_PKCS1_2048_8192_SHA384),
             ("RS512", "RSA") => rsa(&signature::RSA_PKCS1_2048_8192_SHA512),
             ("PS256", "RSA") => rsa(&signature::RSA_PSS_2048_8192_SHA256),
             ("PS384", "RSA") => rsa(&signature::RSA_PSS_2048_8192_SHA384),
             ("PS512", "RSA") => rsa(&signature::RSA_PSS_2048_8192_SHA512),
-            ("ES256", "P-256") => curve(&signature::ECDSA_P256_SHA256_FIXED, point()?),
-            ("ES384", "P-384") => curve(&signature::ECDSA_P384_SHA384_FIXED, point()?),
-            ("ES512", "P-521") => curve(&signature::ECDSA_P521_SHA512_FIXED, point()?),
+            ("ES256", "P-256") => curve(&signature::ECDSA_P256_SHA256_FIXED, point(32)?),
+            ("ES384", "P-384") => curve(&signature::ECDSA_P384_SHA384_FIXED, point(48)?),
+            ("ES512", "P-521") => curve(&signature::ECDSA_P521_SHA512_FIXED, point(66)?),
             ("EdDSA", "Ed25519") => curve(&signature::ED25519, part("x")?),
             _ => None,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use aws_lc_rs::rand::SystemRandom;
+    use aws_lc_rs::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair};
+    use base64::prelude::BASE64_STANDARD;
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn keys_may_be_written_as_kafka_accepts_them() {
+        // One key in 256 has a coordinate that begins with a zero.
+        let generate = || EcdsaKeyPair::generate(&ECDSA_P256_SHA256_FIXED_SIGNING).unwrap();
+        let pair = std::iter::repeat_with(generate).find(|pair| pair.public_key().as_ref()[1] == 0).unwrap();
+        let (x, y) = pair.public_key().as_ref()[1..].split_at(32);
+        let signed =
+            [r#"{"alg":"ES256","kid":"a"}"#, "{}"].map(|part| BASE64_URL_SAFE_NO_PAD.encode(part)).join(".");
+        let signature = pair.sign(&SystemRandom::new(), signed.as_bytes()).unwrap();
+        let token = format!("{signed}.{}", BASE64_URL_SAFE_NO_PAD.encode(signature));
+
+        let is_accepted = |kid: &str, x: &[u8], y: &[u8]| {
+            let (x, y) = (BASE64_STANDARD.encode(x), BASE64_STANDARD.encode(y));
+            let key = json!({"kty": "EC", "crv": "P-256", "alg": "ECDSA", "kid": kid, "x": x, "y": y});
+            Token::parse(&token).unwrap().verify(&key).is_some()
+        };
+        assert!(is_accepted("a", x, y) && is_accepted("a", &x[1..], &[&[0], y].concat()));
+        assert!(
+            !is_accepted("b", x, y) && !is_accepted("a", y, x) && !is_accepted("a", x, &[&[1], y].concat())
+        );
     }
 }

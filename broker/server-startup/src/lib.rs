@@ -10,10 +10,12 @@
 
 mod admin_server;
 mod certificates;
+mod clocks;
 mod disk_probe;
 mod kernel;
 pub mod new_users;
 mod open;
+pub mod permissions;
 pub mod placement;
 mod producers;
 mod restored;
@@ -35,6 +37,7 @@ use chronik_cluster_monitoring::metrics::Metrics;
 use chronik_node_audit::AuditLog;
 use chronik_node_config::Config;
 use chronik_node_sasl::Verifier;
+use chronik_node_sasl::oauth::OAuth;
 use chronik_server_kafka::api;
 use chronik_server_kafka::broker::Broker;
 use chronik_server_kafka::net::descriptors::{self, DescriptorLimits};
@@ -163,7 +166,7 @@ async fn serve(
     let mut stop = std::pin::pin!(stop);
     let health = Arc::new(Health::new());
     summary::log_config_warnings(&config);
-    kernel::warn_if_too_old();
+    kernel::check()?;
     watch_keys(&config, &metrics);
 
     // The admin server starts first: it reports what the rest of the startup is waiting for.
@@ -230,12 +233,25 @@ fn watch_keys(config: &Config, metrics: &Arc<Metrics>) {
         tokio::spawn(certificates::watch(listener.to_string(), tls.clone(), metrics.clone(), reload));
     }
 
-    for mechanism in config.authentication.sasl.values().flat_map(|sasl| &sasl.mechanisms) {
-        if let Verifier::OAuth(oauth) = &mechanism.verifier {
-            let oauth = oauth.clone();
-            tokio::spawn(async move { oauth.keys.watch().await });
+    for (listener, sasl) in &config.authentication.sasl {
+        for mechanism in &sasl.mechanisms {
+            if let Verifier::OAuth(oauth) = &mechanism.verifier {
+                tokio::spawn(watch_signing_keys(listener.clone(), oauth.clone(), metrics.clone()));
+            }
         }
     }
+}
+
+/// Keeps the keys of a listener's token issuer, and their metrics, up to date. Runs until dropped.
+async fn watch_signing_keys(listener: String, oauth: Arc<OAuth>, metrics: Arc<Metrics>) {
+    let report = async {
+        loop {
+            let freshness = oauth.keys.freshness();
+            metrics.set_signing_keys(&listener, freshness.read_at.elapsed(), freshness.is_failing);
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        }
+    };
+    tokio::join!(oauth.keys.watch(), report);
 }
 
 /// Waits for `stop`. Fails with the reason if the broker cannot go on before that.
@@ -270,9 +286,6 @@ async fn until_restored(broker: &Broker, health: &Health) {
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     health.met("restored");
-    if let Some(why) = broker.config.restore.ignored(broker.metadata.image().tier().restore.as_ref()) {
-        tracing::warn!("{why}");
-    }
 }
 
 async fn wal_failure(failed: &mut watch::Receiver<Option<String>>) -> String {

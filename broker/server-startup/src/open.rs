@@ -7,13 +7,10 @@ mod joining;
 mod recovery;
 mod registration;
 
-use std::fs;
-use std::os::unix::fs::PermissionsExt;
-use std::path::Path;
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, bail};
 use chronik_base_protocol::ids::Uuid;
 use chronik_cluster_monitoring::health::Health;
 use chronik_cluster_monitoring::metrics::Metrics;
@@ -22,14 +19,16 @@ use chronik_cluster_quorum::controller::Controller;
 use chronik_cluster_quorum::{DiskWal, MetadataStore};
 use chronik_cluster_replication::Replication;
 use chronik_logic_controller::BrokerRequest;
+use chronik_logic_data::metadata::MetadataImage;
+use chronik_logic_data::metadata::config::ignored_min_in_sync;
 use chronik_logic_data::metadata::tier::Restore;
 use chronik_node_audit::AuditLog;
 use chronik_node_config::Config;
 use chronik_server_kafka::broker::{Broker, Identity};
 use chronik_server_kafka::net::socket::bind;
 use chronik_store_disk::clock::SystemClock;
-use chronik_store_disk::directory::identity;
 use chronik_store_disk::directory::identity::DirIdentity;
+use chronik_store_disk::directory::{filesystem, identity};
 use chronik_store_disk::logs::LogManager;
 use chronik_store_disk::wal::Workers;
 use chronik_store_tier::Store;
@@ -40,8 +39,8 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 
 use super::wal_setup::WalSetup;
-use crate::new_users;
 use crate::placement::PlacementWatcher;
+use crate::{new_users, permissions};
 
 /// The process in which a broker is opened.
 pub(super) struct Process {
@@ -120,7 +119,7 @@ pub(super) async fn open(
     tier::finish_recovery(&store, &metadata).await;
     let controller = Controller::start(config.broker_id, metadata.clone(), config.session_timeout_ms);
     joining::record_membership(&config, peers.as_ref(), &mut ids)?;
-    define_wal_profiles(&config, &metadata, &seeds).await?;
+    apply_settings(&config, &metadata, &seeds).await?;
     health.met("metadata-caught-up");
 
     let (logs, recovered_bytes) = startup.recover_logs(&metadata, &ids.wal, workers, clock, failure).await?;
@@ -138,7 +137,7 @@ pub(super) async fn open(
     registration::until_unfenced(&controller, &metadata).await?;
     health.met("unfenced");
 
-    set_up_users(&config, &metadata, &seeds).await?;
+    new_users::apply(&config.data_dir, &metadata, &seeds).await?;
 
     let identity = broker_identity(&ids, &wal_setup, started_at);
     let placement_watcher = addresses.into_watcher(&config, &metadata, broker_epoch);
@@ -166,10 +165,12 @@ fn open_directories(config: &Config) -> Result<Identities> {
     let apart = Some(&config.metadata_dir).filter(|dir| !dir.starts_with(&config.data_dir));
     for dir in [&config.data_dir, &config.wal_dir].into_iter().chain(apart) {
         std::mem::forget(identity::lock(dir)?);
+        filesystem::check_sectors(dir)?;
     }
 
     let (data, wal) =
         identity::open(&config.data_dir, &config.wal_dir, config.cluster_id.as_deref(), config.broker_id)?;
+    permissions::restrict_existing_files(config, &data.cluster_id);
     chronik_store_disk::partition::disk::trash::clear(&config.data_dir);
     Ok(Identities { data, wal })
 }
@@ -250,28 +251,25 @@ fn complete_broker(
     broker
 }
 
-/// Protects the stored credentials, and adds the users that were set in the data directory.
-async fn set_up_users(config: &Config, metadata: &MetadataStore, seeds: &[String]) -> Result<()> {
-    if config.authentication.has_stored_users() || metadata.image().users().iter().next().is_some() {
-        hide_from_others(&config.metadata_dir);
+/// Fails if the cluster's metadata keeps a setting that protects records from having its effect.
+fn check_settings_apply(config: &Config, image: &MetadataImage) -> Result<()> {
+    if let Some(why) = ignored_min_in_sync(image) {
+        bail!("{why} while the cluster runs, and remove the setting from the configuration until then");
     }
-    new_users::apply(&config.data_dir, metadata, seeds).await?;
+    match config.restore.ignored(image.tier().restore.as_ref()) {
+        // A scheduler gives all brokers the same settings whether or not they have data, and reports this itself.
+        Some(why) if config.placement_dir.is_some() => tracing::warn!("{why}"),
+        Some(why) => {
+            bail!("{why}. To restore, start with empty directories. To keep the data, remove the setting")
+        }
+        None => {}
+    }
     Ok(())
 }
 
-/// Passwords can be guessed from the credentials in the metadata. The group keeps its rights, which volumes of Kubernetes need.
-fn hide_from_others(dir: &Path) {
-    let hidden = fs::metadata(dir).and_then(|found| match found.permissions().mode() {
-        mode if mode & 0o007 == 0 => Ok(()),
-        mode => fs::set_permissions(dir, fs::Permissions::from_mode(mode & !0o007)),
-    });
-    if let Err(e) = hidden {
-        tracing::warn!("all users of this machine can read {}; use chmod o-rwx ({e})", dir.display());
-    }
-}
-
-/// Writes the WAL profiles of the static configuration into the metadata, where topics look them up.
-async fn define_wal_profiles(config: &Config, metadata: &MetadataStore, seeds: &[String]) -> Result<()> {
+/// Checks the static configuration against the metadata, and writes its WAL profiles there, where topics look them up.
+async fn apply_settings(config: &Config, metadata: &MetadataStore, seeds: &[String]) -> Result<()> {
+    check_settings_apply(config, &metadata.image())?;
     let fields = config.wal_profile_fields();
     if !fields.is_empty() {
         let defined = metadata.request_with_retries(&BrokerRequest::SetWalProfiles { fields }, seeds).await;

@@ -103,7 +103,7 @@ fn log_advice(config: &Config, image: &MetadataImage) {
     if image.brokers().len() > 1 && config.seeds.is_empty() && config.placement_dir.is_none() {
         tracing::warn!(
             "add the other brokers to controller.quorum.bootstrap.servers: otherwise, if this broker lost \
-             its disk, it would create a second cluster"
+             its disk while all others are stopped, it would create a second cluster"
         );
     }
     for warning in overruled_settings(image) {

@@ -33,6 +33,8 @@ pub struct SystemClock {
     terms: Mutex<BTreeMap<TopicId, Vec<Terms>>>,
     has_unstored_terms: AtomicBool,
     storing: Mutex<()>,
+    /// The clocks of the other brokers, as their distances from [`steady_ms`].
+    others: Mutex<Vec<i64>>,
 }
 
 #[derive(Default, Serialize, Deserialize)]
@@ -83,6 +85,23 @@ impl SystemClock {
             log_step(step_ms);
         }
         now
+    }
+
+    /// Notes what the clocks of the other brokers show now.
+    pub fn set_others(&self, clocks_ms: impl Iterator<Item = i64>) {
+        let steady_ms = steady_ms();
+        *lock(&self.others) = clocks_ms.map(|clock_ms| clock_ms.saturating_sub(steady_ms)).collect();
+    }
+
+    /// The time by which records expire: see [`Now::agreed_ms`].
+    pub fn retention_ms(&self) -> i64 {
+        self.retention_ms_at(&self.now())
+    }
+
+    pub fn retention_ms_at(&self, now: &Now) -> i64 {
+        let steady_ms = steady_ms();
+        let others = lock(&self.others).iter().map(|offset_ms| offset_ms.saturating_add(steady_ms)).collect();
+        now.agreed_ms(others)
     }
 
     /// Notes who leads the partitions of a coordinator's topic now.

@@ -6,22 +6,23 @@ use std::time::Duration;
 
 use anyhow::Result;
 use chronik_base_clock::now_ms;
-use chronik_base_protocol::ids::{TopicId, Uuid};
+use chronik_base_protocol::ids::{TopicId, TopicIdPartition, Uuid};
 use chronik_base_threads::lock;
 use chronik_cluster_peer::message::link::ControllerReport;
 use chronik_logic_controller::{expire_promotions, follow_source};
-use chronik_logic_data::link::status::State;
+use chronik_logic_data::link::status::{State, some_of};
 use chronik_logic_data::link::{Filters, Findings, Source};
 use chronik_logic_data::metadata::MetadataImage;
 use chronik_logic_data::metadata::link::Link;
 use tokio::time::{Instant, timeout};
 
-use super::deleted_offsets::missing_share_offsets;
+use super::deleted_offsets::{CopiedGroups, missing_share_offsets};
 use super::group_notes::{progress_notes, unread_settings, with_copied_settings};
+use super::held_offsets::{Copied, Copies, HeldOffsets, Kind};
 use super::preview::Purpose;
 use super::promotion::Promotion;
 use super::schemas::{self, VoidSchemas};
-use super::source::{Groups, Position, SourceClient, SourceOffsets, Topology};
+use super::source::{Groups, Position, SourceClient, SourceOffsets, TopicError, Topology};
 use super::status::Progress;
 use super::{LinkService, METADATA_UNAVAILABLE};
 
@@ -40,6 +41,7 @@ struct Rounds {
     name: String,
     source: SourceClient,
     promotion: Promotion,
+    held_offsets: HeldOffsets,
     void_schemas: VoidSchemas,
     /// When a problem is logged next, if it lasts.
     log_at: Option<Instant>,
@@ -59,6 +61,7 @@ pub(super) async fn run(service: Arc<LinkService>, name: String) {
         name: name.clone(),
         source: client_for(&link),
         promotion: Promotion::default(),
+        held_offsets: HeldOffsets::default(),
         void_schemas: VoidSchemas::default(),
         log_at: None,
     };
@@ -190,8 +193,10 @@ impl Rounds {
         let progress_requested = Instant::now();
         let progress = self.service.progress(&self.name).await;
         let mut offsets = self.source.group_offsets(&groups, is_promoting).await?;
-        self.read_share_offsets(&topology, &filters, &groups, &mut offsets, report).await?;
-        self.follow_offsets(&topology, &filters, &mut offsets, &progress, report).await;
+        let shares = self.service.copied_groups(Kind::Share, &self.name, report).await;
+        self.read_share_offsets(&topology, &filters, &groups, &shares, &mut offsets, report).await?;
+        let are_offsets_current =
+            self.follow_offsets(&topology, &filters, &shares, &mut offsets, &progress, report).await;
 
         if is_promoting {
             let round = super::promotion::Round {
@@ -200,6 +205,7 @@ impl Rounds {
                 progress: &progress,
                 progress_requested,
                 offsets: &offsets,
+                are_offsets_current,
                 report,
             };
             report.waiting_for = self.promotion.advance(&self.service, &mut self.source, round).await?;
@@ -247,13 +253,14 @@ impl Rounds {
         topology: &Topology,
         filters: &Filters,
         groups: &Groups,
+        copied: &CopiedGroups,
         offsets: &mut SourceOffsets,
         report: &mut ControllerReport,
     ) -> Result<()> {
         let image = self.service.metadata.image();
         let mut topics: Vec<&str> = image.topics_of_link(&self.name).map(|(topic, _)| &*topic.name).collect();
         topics.sort_unstable();
-        let mut copied = self.service.copied_share_groups(&self.name, report).await;
+        let mut copied = copied.partitions.clone();
         copied.retain(|group, _| filters.has_group(group));
 
         // A copied group that the source does not list may only be hidden by missing rights. So it is asked for, too.
@@ -274,26 +281,85 @@ impl Rounds {
         Ok(())
     }
 
-    /// Commits the source's offsets here, and deletes the copied ones that it no longer has.
+    /// Commits the source's offsets here, as far as the records before them are copied, and deletes the copied ones that it no
+    /// longer has. Returns whether those in the topics that are being promoted are the source's current ones.
     async fn follow_offsets(
         &mut self,
         topology: &Topology,
         filters: &Filters,
+        shares: &CopiedGroups,
         offsets: &mut SourceOffsets,
         progress: &Progress,
         report: &mut ControllerReport,
-    ) {
-        let searched =
-            self.service.find_deleted_offsets(&self.name, filters, &mut self.source, topology, offsets).await;
-        // The other offsets are copied nevertheless.
-        let search_problem = searched.unwrap_or_else(|e| {
+    ) -> bool {
+        let has_offsets =
+            offsets.committed.values().chain(offsets.shared.values()).any(|some| !some.is_empty());
+        let copies =
+            if has_offsets { self.read_copies(topology, progress, report).await } else { Copies::new() };
+        let mut consumers = CopiedGroups::default();
+        if !self.source.spec.groups.is_empty() {
+            consumers = self.service.copied_groups(Kind::Consumer, &self.name, report).await;
+        }
+
+        let source = &mut self.source;
+        if let Err(e) =
+            self.service.find_deleted_offsets(&consumers.partitions, filters, source, topology, offsets).await
+        {
+            // The other offsets are copied nevertheless.
             offsets.deleted.clear();
             offsets.deleted_shared.clear();
-            Some(self.source.failed(&e))
+            report.problems.push(source.failed(&e));
+        }
+
+        let released = self.held_offsets.release(offsets, copies, |kind, group, partition| match kind {
+            Kind::Consumer => consumers.lacks(group, partition),
+            Kind::Share => shares.lacks(group, partition),
+        });
+        if !released.waiting_for.is_empty() {
+            let topics = some_of(released.waiting_for.iter().map(String::as_str));
+            report.notes.push(format!(
+                "The offsets of groups are held back until the records that were written before them are copied. They wait \
+                 for {topics}."
+            ));
+        }
+        self.service.copy_offsets(offsets, &released, progress, report).await;
+        released.is_promotion_current
+    }
+
+    /// Reads the source's ends of the linked partitions, and adds how far each is copied.
+    async fn read_copies(
+        &mut self,
+        topology: &Topology,
+        progress: &Progress,
+        report: &mut ControllerReport,
+    ) -> Copies {
+        let image = self.service.metadata.image();
+        let topics: Vec<_> =
+            image.topics_of_link(&self.name).filter(|(topic, _)| topic.active_link().is_some()).collect();
+        let names: Vec<&str> = topics.iter().map(|(topic, _)| &*topic.name).collect();
+        let ends = self.source.offsets(topology, &names, Position::End).await.unwrap_or_else(|e| {
+            report.problems.push(self.source.failed(&e));
+            Default::default()
         });
 
-        self.service.copy_offsets(offsets, progress, report).await;
-        report.problems.extend(search_problem);
+        let mut copies = Copies::new();
+        for (topic, linked) in topics {
+            let leader = topology.leader(&topic.name, linked.source_id, 0);
+            let is_gone = matches!(leader, Err(TopicError::Unknown | TopicError::Recreated));
+            for partition in (0..).take(topic.partitions.len()) {
+                let key = (topic.name.to_string(), partition);
+                let copy = progress.partitions.get(&TopicIdPartition { topic_id: topic.id, partition });
+                let copied = Copied {
+                    source_end: ends.get(&key).and_then(|end| end.as_ref().ok()).copied(),
+                    start: copy.map_or(0, |copy| copy.start),
+                    stable_end: copy.map_or(0, |copy| copy.high_watermark - copy.unstable_records),
+                    is_promoting: linked.state == State::Promoting,
+                    is_gone,
+                };
+                copies.insert(key, copied);
+            }
+        }
+        copies
     }
 
     /// Changes the metadata until it matches the source. `None` if that fails.

@@ -16,6 +16,7 @@ mod epochs;
 mod fetch_limits;
 mod fetcher;
 mod group_notes;
+mod held_offsets;
 mod late_records;
 mod markers;
 mod memory;
@@ -167,9 +168,7 @@ impl LinkService {
             }
             LinkRequest::CopiedEnds(link) => LinkResponse::CopiedEnds(self.copied_ends(&link)),
             LinkRequest::ListCopied(link) => LinkResponse::Listed(self.list_copied(link).await),
-            LinkRequest::ListCopiedShares(link) => {
-                LinkResponse::Listed(Some(self.list_copied_shares(&link).await))
-            }
+            LinkRequest::ListCopiedShares(link) => LinkResponse::Listed(self.list_copied_shares(&link).await),
             LinkRequest::CopyOffsets(groups) => LinkResponse::Copied(self.commit_offsets(groups).await),
             LinkRequest::CopyShareOffsets(groups) => {
                 LinkResponse::Copied(self.store_share_offsets(groups).await)

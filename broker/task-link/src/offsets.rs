@@ -21,6 +21,7 @@ use kafka_protocol::messages::offset_commit_request::{
 use kafka_protocol::messages::{GroupId, OffsetCommitRequest};
 
 use super::LinkService;
+use super::held_offsets::Released;
 use super::source::{Groups, SourceOffsets, topic_name};
 use super::status::Progress;
 
@@ -59,10 +60,11 @@ fn batches<'a>(
 }
 
 impl LinkService {
-    /// Copies the offsets of the partitions in `progress`. Adds its problems and notes to `report`.
+    /// Commits the `released` offsets of the partitions in `progress`, and deletes those that the `source` has deleted. Adds its problems and notes to `report`.
     pub(super) async fn copy_offsets(
         &self,
         source: &SourceOffsets,
+        released: &Released,
         progress: &Progress,
         report: &mut ControllerReport,
     ) {
@@ -90,7 +92,7 @@ impl LinkService {
             }
         }
 
-        for (code, groups) in self.send_to_coordinators(source, progress).await {
+        for (code, groups) in self.send_to_coordinators(source, released, progress).await {
             let groups = some_of(groups.iter().map(String::as_str));
             if code == ResponseError::NonEmptyGroup.code() {
                 report.notes.push(format!(
@@ -121,11 +123,12 @@ impl LinkService {
     async fn send_to_coordinators(
         &self,
         source: &SourceOffsets,
+        released: &Released,
         progress: &Progress,
     ) -> BTreeMap<i16, BTreeSet<String>> {
         let image = self.metadata.image();
-        let committed = batches(&image, progress, source.committed.iter().chain(&source.deleted));
-        let mut shared = batches(&image, progress, source.shared.iter().chain(&source.deleted_shared));
+        let committed = batches(&image, progress, released.committed.iter().chain(&source.deleted));
+        let mut shared = batches(&image, progress, released.shared.iter().chain(&source.deleted_shared));
         simulated_bug!(ShareOffsetsUnclamped => shared = source.shared.clone().into_iter().map(|(group, offsets)| GroupOffsets { group, offsets }).collect());
 
         let mut failed: BTreeMap<i16, BTreeSet<String>> = BTreeMap::new();

@@ -39,6 +39,8 @@ pub(super) struct Round<'a> {
     pub progress: &'a Progress,
     pub progress_requested: Instant,
     pub offsets: &'a SourceOffsets,
+    /// Whether none of the `offsets` in the promoted topics was held back.
+    pub are_offsets_current: bool,
     pub report: &'a ControllerReport,
 }
 
@@ -90,6 +92,12 @@ impl Round<'_> {
                 let topic = &topic.name;
                 let state = linked.state.name();
                 obstacles.push(format!("Topic {topic} is {state}, and has to be promoted with the others."));
+            }
+            if let Some(warning) = linked.warning.as_ref().filter(|_| linked.state == State::Promoting) {
+                let (topic, link) = (&topic.name, self.name);
+                obstacles.push(format!(
+                    "Topic {topic}: {warning} To promote it as it is, run `chronik link dismiss {link}`."
+                ));
             }
         }
 
@@ -262,6 +270,9 @@ impl Promotion {
             if let Some(why) = comparison.add_topic(topic, linked) {
                 waiting.push(format!("Topic {}: {why}", topic.name));
             }
+        }
+        if waiting.is_empty() && !round.are_offsets_current {
+            waiting.push("The offsets of groups are not copied yet.".to_owned());
         }
         let Comparison { mut snapshot, complete, .. } = comparison;
         snapshot.add_offsets(offsets, &names);

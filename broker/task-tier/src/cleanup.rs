@@ -80,7 +80,7 @@ impl PartitionLeader {
         let local = self.partition.retention().stretches_from(readable_end).await?;
         let entries = known_entries(&state, oldest.take());
         // This time follows a forward jump of the clock only after a delay, in which a wrong clock can be corrected.
-        let now_ms = self.tier.logs.clock().now().confirmed_ms();
+        let now_ms = self.tier.logs.clock().retention_ms();
         let mut expiry = Expiry { retention, now_ms, start: state.start, entries, local };
         // The new start is valid also after an error, which is therefore returned last.
         let expanded = expiry.advance(&self.tier.reader, &self.directory(&state)).await;

@@ -37,7 +37,7 @@ pub async fn choose_source(
 
 /// Finds what the settings ask for in the store; `None` if the cluster is to start empty.
 async fn find_source(store: &Store, settings: &RestoreSettings, own_id: &str) -> Result<Option<Restore>> {
-    let cluster_id = if settings.choice == Some(Choice::Exact) || settings.name.is_none() {
+    let cluster_id = if settings.choice == Some(Choice::Exact) {
         settings.from.clone()
     } else {
         choose_cluster(&stored_clusters(store).await?, settings)?

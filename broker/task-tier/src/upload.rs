@@ -264,7 +264,7 @@ impl PartitionLeader {
             None => Offset::MAX,
             Some(lag) => {
                 let stretches = self.partition.retention().stretches_from(state.end()).await?;
-                deletable(&lag, &stretches, self.tier.logs.clock().now().confirmed_ms()).unwrap_or(0)
+                deletable(&lag, &stretches, self.tier.logs.clock().retention_ms()).unwrap_or(0)
             }
         };
         self.eligible_end.store(end, Ordering::Relaxed);

@@ -89,6 +89,9 @@ impl Cluster {
             let seeds: Vec<String> = others.map(|other| format!("127.0.0.1:{}", port(2, other))).collect();
             settings += &format!("controller.quorum.bootstrap.servers: {}\n", seeds.join(","));
         }
+        if !self.settings.contains("chronik.peer.tls") {
+            settings += "chronik.peer.tls: disabled\n";
+        }
         std::fs::create_dir_all(self.dir(id))?;
         let (dir, addresses) = (self.dir(id), [port(0, id), port(1, id)].map(address));
         start_at(

@@ -15,6 +15,8 @@ pub const PROGRAM: &str = env!("CARGO_BIN_EXE_chronik");
 pub const TIMEOUT: Duration = Duration::from_secs(60);
 /// If there is such a file at the start, the broker's clock is wrong by the milliseconds in it, at any moment.
 pub const CLOCK: &str = "clock";
+/// If its directory has this file, an empty broker takes the time to listen for a cluster before it founds one.
+pub const LISTENS_FIRST: &str = "listens-first";
 
 /// Starts a broker with its data in `dir` and with more lines of YAML. As in a container, it has no environment but
 /// its own variables, and can write only to its data directory. With an `ssl.*` key, its listener uses TLS,
@@ -72,6 +74,9 @@ fn start_at(
     );
     program.args(["broker", "--config"]).arg(&config);
     program.env_clear().envs(id).envs(clock.map(|clock| ("CHRONIK_TEST_CLOCK", clock)));
+    if !dir.join(LISTENS_FIRST).exists() {
+        program.env("CHRONIK_TEST_FOUND_AT_ONCE", "1");
+    }
     let run = Run::from(program).limit(TIMEOUT);
     let process = match log {
         Some(log) => run.start_with_log(log)?,

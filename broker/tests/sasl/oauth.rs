@@ -92,6 +92,10 @@ async fn new_keys_are_fetched_when_a_token_needs_them() -> Result<()> {
     });
     let cluster = start(&url)?;
     logs(&cluster, "not a JSON Web Key Set").await?;
+    // Without keys, the connection is closed instead of an answer that the token is wrong.
+    let message = format!("n,,\x01auth=Bearer {}\x01\x01", token(1, "EdDSA", json!({})));
+    assert!(Raw::new(&cluster, 1)?.begin("OAUTHBEARER", &message).is_err());
+    logs(&cluster, "the token cannot be checked").await?;
     for number in [1, 2] {
         *keys.lock().unwrap() = key_set(number);
         eventually(async || present(&cluster, &token(number, "EdDSA", json!({})))).await?;

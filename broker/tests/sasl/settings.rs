@@ -34,13 +34,19 @@ fn what_cannot_be_done_is_refused_if_a_listener_would_use_it() {
 }
 
 #[test]
-fn a_secured_broker_warns_of_an_open_port_between_brokers() {
-    for (listener, warns) in [("PLAINTEXT://127.0.0.1:1", false), ("SASL_PLAINTEXT://127.0.0.1:1", true)] {
+fn a_secured_broker_leaves_its_peer_port_open_only_on_request() {
+    let with = |listener, more: &[(&str, &str)]| {
         let (peer, scram) =
             (("chronik.peer.listener", "127.0.0.1:2"), ("sasl.enabled.mechanisms", "SCRAM-SHA-256"));
-        let config = Config::of(&[("listeners", listener), peer, scram]).unwrap();
-        assert_eq!(config.warnings.concat().contains("127.0.0.1:2 can act as a broker"), warns);
-    }
+        Config::of(&[&[("listeners", listener), peer, scram], more].concat())
+    };
+    assert!(with("PLAINTEXT://127.0.0.1:1", &[]).unwrap().warnings.is_empty());
+    let why = with("SASL_PLAINTEXT://127.0.0.1:1", &[]).unwrap_err().to_string();
+    assert!(why.contains("127.0.0.1:2 could act as a broker") && why.contains("chronik.peer.tls"), "{why}");
+    assert!(with("SASL_PLAINTEXT://127.0.0.1:1,PLAINTEXT://127.0.0.1:3", &[]).is_ok());
+    assert!(with("SASL_PLAINTEXT://127.0.0.1:1,PLAINTEXT://127.0.0.2:3", &[]).is_err());
+    let open = with("SASL_PLAINTEXT://127.0.0.1:1", &[("chronik.peer.tls", "disabled")]).unwrap();
+    assert!(open.warnings.concat().contains("127.0.0.1:2 can act as a broker"));
 }
 
 #[test]

@@ -22,7 +22,10 @@ async fn the_first_user_makes_others_and_passwords_change_without_a_dropped_conn
     let mode = |name: &str| data.join(name).metadata().map(|found| found.permissions().mode());
     assert_eq!(mode("new-users")? & 0o077, 0);
     cluster.start(1)?;
-    assert!(mode("new-users").is_err() && mode("metadata")? & 0o007 == 0);
+    assert!(
+        mode("new-users").is_err()
+            && ["metadata", "wal/00000.wal", ""].map(|name| mode(name).unwrap() & 0o007) == [0; 3]
+    );
 
     let admin = properties(&cluster, SHA_512, "admin", "secret-1")?;
     let users =
@@ -44,6 +47,8 @@ async fn the_first_user_makes_others_and_passwords_change_without_a_dropped_conn
     // It could not connect again, so this is its first connection.
     open.cluster(None).await?;
     users(&format!("delete {name}"), b"")?;
+    logs(&cluster, "was deleted").await?;
+    assert!(open.cluster(None).await.is_err());
     assert!(users(&format!("delete {name}"), b"").is_err() && users("set empty", b"\n").is_err());
 
     cluster.kill(1);

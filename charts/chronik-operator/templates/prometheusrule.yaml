@@ -220,6 +220,14 @@ spec:
           annotations:
             summary: "A certificate of listener {{ "{{ $labels.listener }}" }} in {{ "{{ $labels.namespace }}" }}/{{ "{{ $labels.broker_cluster }}" }} expires in less than {{ $certificateDays }} days, or has expired."
             description: If you provide the certificate in your own Secret, renew it. Otherwise see the operator's log. If a broker cannot use a new certificate, its log says why.
+        - alert: ChronikSigningKeysOutdated
+          expr: max by (namespace, broker_cluster, pod, listener) (chronik_oauth_signing_keys_age_seconds and chronik_oauth_signing_keys_failing > 0)
+          for: 5m
+          labels:
+            severity: warning
+          annotations:
+            summary: "{{ "{{ $labels.pod }}" }} in {{ "{{ $labels.namespace }}" }}/{{ "{{ $labels.broker_cluster }}" }} cannot read the signing keys of the token issuer of listener {{ "{{ $labels.listener }}" }}."
+            description: Clients whose tokens are signed with a key that the broker lacks cannot connect, and withdrawn keys stay valid. The broker's log names the cause.
         - alert: ChronikTierFailing
           expr: max by (namespace, broker_cluster, pod) (chronik_tier_failing) > 0
           for: 10m

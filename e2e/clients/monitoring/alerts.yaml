@@ -145,6 +145,23 @@ tests:
               summary: A certificate of listener OUTSIDE in shop/main expires in less than 14 days, or has expired.
               description: If you provide the certificate in your own Secret, renew it. Otherwise see the operator's log. If a broker cannot use a new certificate, its log says why.
 
+  - name: signing keys that cannot be read for a moment, and then for long
+    interval: 1m
+    input_series:
+      - series: chronik_oauth_signing_keys_age_seconds{namespace="shop",broker_cluster="main",pod="main-1",listener="TOKENS"}
+        values: 3600+60x30
+      - series: chronik_oauth_signing_keys_failing{namespace="shop",broker_cluster="main",pod="main-1",listener="TOKENS"}
+        values: 1 1 0+0x9 1+0x20
+    alert_rule_test:
+      - { eval_time: 10m, alertname: ChronikSigningKeysOutdated }
+      - eval_time: 20m
+        alertname: ChronikSigningKeysOutdated
+        exp_alerts:
+          - exp_labels: { severity: warning, namespace: shop, broker_cluster: main, pod: main-1, listener: TOKENS }
+            exp_annotations:
+              summary: main-1 in shop/main cannot read the signing keys of the token issuer of listener TOKENS.
+              description: Clients whose tokens are signed with a key that the broker lacks cannot connect, and withdrawn keys stay valid. The broker's log names the cause.
+
   - name: dead letters that fail once, and then again and again
     interval: 1m
     input_series:

@@ -130,6 +130,8 @@ pub fn chronik_cluster(program: &Path, dir: &Path, settings: &[String], count: u
         if count > 1 {
             settings.push(format!("broker.id={id}"));
             settings.push(format!("chronik.peer.listener={}", peers[id - 1]));
+            // The ports are on the loopback interface. A later line overrides this one.
+            settings.insert(0, "chronik.peer.tls=disabled".to_owned());
         }
         if id > 1 {
             settings.push(format!("controller.quorum.bootstrap.servers={}", peers[0]));

@@ -36,9 +36,11 @@ const PROGRAMS: [Program; 2] = [
 
 const RULES: &str = "charts/chronik-operator/templates/prometheusrule.yaml";
 const DASHBOARD: &str = "charts/chronik-operator/files/dashboards/chronik.json";
-/// A broker has these only with TLS, while it coordinates a group, or with a link. The operator has the last one
+/// A broker has these only with TLS or OAuth, while it coordinates a group, or with a link. The operator has the last one
 /// only while a topic is not ready.
-const OCCASIONAL: [&str; 6] = [
+const OCCASIONAL: [&str; 8] = [
+    "chronik_oauth_signing_keys_age_seconds",
+    "chronik_oauth_signing_keys_failing",
     "chronik_tls_certificate_expiry_timestamp_seconds",
     "chronik_consumer_group_lag_seconds",
     "chronik_link_lag_seconds",

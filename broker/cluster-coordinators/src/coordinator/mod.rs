@@ -248,6 +248,12 @@ impl<M: Machine> Coordinator<M> {
         join_all(pending).await.into_iter().flatten().collect()
     }
 
+    /// Like [`Self::inspect`], but `None` if a machine is not loaded yet.
+    pub async fn inspect_all<T: Send + 'static>(&self, inspect: fn(&M) -> T) -> Option<Vec<T>> {
+        let pending: Vec<_> = self.shards.load().values().map(|shard| shard.inspect(inspect)).collect();
+        join_all(pending).await.into_iter().map(Result::ok).collect()
+    }
+
     /// What `inspect` returns for the machine of this key; `None` unless that is loaded here.
     pub async fn inspect_at<T: Send + 'static>(
         &self,

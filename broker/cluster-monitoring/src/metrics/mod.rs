@@ -130,6 +130,8 @@ pub struct NetworkMetrics {
     pub authentications: Counter,
     pub authentication_failures: Counter,
     tls_expiry: Family<[(&'static str, String); 1], Gauge>,
+    signing_keys_age: Family<[(&'static str, String); 1], Gauge>,
+    signing_keys_failing: Family<[(&'static str, String); 1], Gauge>,
     pub bytes_received: Counter,
     pub bytes_sent: Counter,
     pub requests_in_work: Gauge,
@@ -153,6 +155,13 @@ impl Metrics {
     /// When the certificate of a listener expires.
     pub fn tls_expiry(&self, listener: &str) -> Gauge {
         self.network.tls_expiry.get_or_create(&[("listener", listener.to_string())]).clone()
+    }
+
+    /// Publishes how old the keys of a listener's token issuer are, and whether they could not be read again.
+    pub fn set_signing_keys(&self, listener: &str, age: std::time::Duration, is_failing: bool) {
+        let labels = [("listener", listener.to_string())];
+        self.network.signing_keys_age.get_or_create(&labels).set(age.as_secs() as i64);
+        self.network.signing_keys_failing.get_or_create(&labels).set(is_failing.into());
     }
 
     /// Creates and registers the metrics of a broker. `apis` are the keys and the names of the Kafka APIs that it serves.
@@ -259,6 +268,16 @@ impl Metrics {
             "tls_certificate_expiry_timestamp_seconds",
             "When the certificate of a listener expires",
             net.tls_expiry.clone(),
+        );
+        registry.register(
+            "oauth_signing_keys_age_seconds",
+            "The time since the signing keys of a listener's token issuer were last read",
+            net.signing_keys_age.clone(),
+        );
+        registry.register(
+            "oauth_signing_keys_failing",
+            "Whether the last attempt to read the signing keys of a listener's token issuer has failed",
+            net.signing_keys_failing.clone(),
         );
         registry.register("memory_waits", "Requests that had to wait for memory", net.memory_waits.clone());
     }

@@ -58,7 +58,13 @@ pub struct GroupOffset {
 pub struct PartitionProgress {
     pub id: TopicIdPartition,
     pub leader_epoch: LeaderEpoch,
+    /// Release 0.3.0 does not send it.
+    #[serde(default)]
+    pub start: Offset,
     pub high_watermark: Offset,
+    /// How far the last stable offset is below the high watermark. Release 0.3.0 does not send it.
+    #[serde(default)]
+    pub unstable_records: Offset,
     pub end: Offset,
     pub open_transactions: usize,
     /// The source's log is known to continue this one.

@@ -202,7 +202,9 @@ impl MetadataStore {
         if let Some(peers) = &options.peers {
             learn_addresses(peers, &machine.shared(), &log);
             if role == Role::OnlyVoter {
-                check_only_voter(peers, &options.seeds).await?;
+                // If other brokers have joined this cluster, a seed with another one is the broker that is wrong.
+                let seeds = if membership.nodes().count() == 1 { &options.seeds[..] } else { &[] };
+                check_only_voter(peers, seeds).await?;
             }
         } else if role == Role::OneOfSeveral {
             return Err(QuorumError::NoPeerListener { voters: names(&membership) });

@@ -349,7 +349,8 @@ mod tests {
     #[test]
     fn transactions_follow_only_their_own_setting() {
         let image = with_setting(&brokers(2), ConfigResource::BrokerDefault, UNCLEAN_ELECTION, "true");
-        let image = replicated(&image, TRANSACTIONS_TOPIC, &[1, 2], 1);
+        let created = crate::create_internal_topic(&image, TRANSACTIONS_TOPIC, &mut crate::testing::ids(1));
+        let image = apply(&image, &created.0);
         let is_enabled =
             |image: &MetadataImage| image.topic(TRANSACTIONS_TOPIC).unwrap().config.unclean_election;
         assert!(!is_enabled(&image));

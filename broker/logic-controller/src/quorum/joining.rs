@@ -184,6 +184,10 @@ mod tests {
         assert_eq!(alter(&joined, &all, AlterOp::Delete, "").err(), refused);
         let changed = alter(&joined, &all, AlterOp::Set, "1").unwrap();
         assert!(overruled_settings(&joined).is_empty());
+        // A value that an administrator has lowered is only a warning. The default stops the start.
+        let unset = MetadataRecord::Config { resource: all.clone(), name: MIN_IN_SYNC.into(), value: None };
+        let ignored = chronik_logic_data::metadata::config::ignored_min_in_sync;
+        assert!(ignored(&changed).is_none() && ignored(&apply(&joined, &[unset])).is_some());
         assert_eq!(
             overruled_settings(&changed),
             [

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use chronik_logic_data::controller_error::ControllerError;
 use chronik_logic_data::metadata::{MetadataImage, MetadataRecord};
+use chronik_logic_data::security::acl::Permission;
 use chronik_logic_data::security::acl::{Acl, CLUSTER_NAME, Filter, Hosts, ResourceType};
 use kafka_protocol::error::ResponseError;
 
@@ -75,8 +76,13 @@ fn check(acl: &Acl) -> Result<(), ControllerError> {
     } else if !acl.principal.contains(':') {
         "The principal has no type. Write it as User:NAME.".to_string()
     } else if acl.host.contains('/') && Hosts::parse(&acl.host).is_none() {
-        // Like Kafka, accepts any other host, although only addresses ever match.
+        // Like Kafka, accepts any other host in an ACL that allows, although only addresses ever match.
         "The host is not a valid network. Write it like 10.0.0.0/8 or 2001:db8::/32.".to_string()
+    } else if acl.permission == Permission::Deny && Hosts::parse(&acl.host).is_none() {
+        "This ACL would deny nothing: its host must be an IP address, a network or *.".to_string()
+    } else if acl.permission == Permission::Deny && !acl.principal.starts_with("User:") {
+        "This ACL would deny nothing: there are no roles or groups, so its principal must be User:NAME."
+            .to_string()
     } else {
         return Ok(());
     };
@@ -87,7 +93,7 @@ fn check(acl: &Acl) -> Result<(), ControllerError> {
 mod tests {
     use chronik_logic_data::metadata::testing::{apply, founded};
     use chronik_logic_data::security::acl::PatternType::{Literal, Prefixed};
-    use chronik_logic_data::security::acl::{Acls, Operation, PatternFilter, PatternType, Permission};
+    use chronik_logic_data::security::acl::{Acls, Operation, PatternFilter, PatternType};
 
     use super::*;
 
@@ -122,5 +128,19 @@ mod tests {
         assert_eq!(apply(&image, &records).acls(), &Acls::default());
         assert!(create_acls(&image, &vec![good[0].clone(); 10_001]).is_err());
         assert!(delete_acls(&image, &vec![Filter::default(); 3_334]).is_err());
+    }
+
+    #[test]
+    fn a_denial_that_can_match_no_client_is_refused() {
+        for (principal, host) in [("User:a", "app.example"), ("RedpandaRole:a", "*")] {
+            let acl = Acl { principal: principal.into(), host: host.into(), ..reading(Literal, "t") };
+            assert_eq!(check(&acl), Ok(()));
+            assert!(
+                check(&Acl { permission: Permission::Deny, ..acl })
+                    .unwrap_err()
+                    .message
+                    .contains("deny nothing")
+            );
+        }
     }
 }

@@ -354,7 +354,7 @@ fn alter(
     check_group_bounds(&next, resource, &records)?;
     tier::check_altered(image, &next, resource, &records)?;
     if let ConfigResource::Topic(name) = resource {
-        internal::check_cleanup(&next, name)?;
+        internal::check_cleanup(image, &next, name)?;
     }
     check_changed_lags(&next, resource, &records)?;
     check_removed_profiles(&next, &records)?;

@@ -106,7 +106,7 @@ impl Creation<'_> {
             result => result?,
         };
         let next = after(&self.image, &records)?;
-        check_cleanup(&next, &topic.name)?;
+        check_cleanup(&self.image, &next, &topic.name)?;
         // The quota comes last, so that only valid topics count against it.
         admit(created.num_partitions.unsigned_abs() as usize)?;
 

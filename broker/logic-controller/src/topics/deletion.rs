@@ -82,6 +82,16 @@ pub fn delete_topics_within(
 
 fn check_unprotected(image: &MetadataImage, topic: &TopicImage) -> Result<(), ControllerError> {
     let own = image.config(&ConfigResource::Topic(topic.name.to_string()));
+    // Internal topics are protected unless their own setting says otherwise.
+    if let Some(contents) = super::internal::contents_of(&topic.name)
+        && own.is_none_or(|own| !own.contains_key(DELETION_PROTECTION))
+    {
+        let why = format!(
+            "Deleting this topic would delete {contents}. To do that, first set {DELETION_PROTECTION}=false on it."
+        );
+        return Err(ControllerError::new(ResponseError::PolicyViolation, why));
+    }
+
     let is_protected: bool = TopicValues { image, own }.get(DELETION_PROTECTION);
     if !is_protected {
         return Ok(());

@@ -60,13 +60,33 @@ pub fn internal_topic(image: &MetadataImage, name: &str) -> Option<NewTopic> {
     })
 }
 
-/// Checks a topic that was created or altered. Retention would delete the state of idle share groups.
-pub(crate) fn check_cleanup(image: &MetadataImage, name: &str) -> Result<(), ControllerError> {
-    if name == SHARE_STATE_TOPIC && image.topic(name).is_some_and(|topic| topic.config.cleanup.delete) {
-        let why = format!("{name} needs cleanup.policy=compact, or share groups would skip records.");
-        return Err(ControllerError::new(ResponseError::InvalidConfig, why));
+/// What is lost with the records of an internal topic; `None` for other topics.
+pub(super) fn contents_of(name: &str) -> Option<&'static str> {
+    match name {
+        OFFSETS_TOPIC => Some("the offsets of groups"),
+        TRANSACTIONS_TOPIC => Some("the state of transactions"),
+        SHARE_STATE_TOPIC => Some("the progress of share groups"),
+        _ => None,
     }
-    Ok(())
+}
+
+/// Checks a topic that was created or altered, with the image `before` that. Retention would delete the state of idle groups and
+/// producers. A topic that an earlier release let have it can still be altered in other ways.
+pub(crate) fn check_cleanup(
+    before: &MetadataImage,
+    after: &MetadataImage,
+    name: &str,
+) -> Result<(), ControllerError> {
+    let is_broken = |image: &MetadataImage| {
+        image.topic(name).is_some_and(|topic| topic.config.cleanup.delete || !topic.config.cleanup.compact)
+    };
+    match contents_of(name) {
+        Some(contents) if is_broken(after) && !is_broken(before) => {
+            let why = format!("{name} needs cleanup.policy=compact: retention would delete {contents}.");
+            Err(ControllerError::new(ResponseError::InvalidConfig, why))
+        }
+        _ => Ok(()),
+    }
 }
 
 /// The replication factor in `setting`. Its default is limited to the number of brokers, so that a single broker can
@@ -141,6 +161,34 @@ mod tests {
         };
         let refused = factor_of(&apply(&alone, &[set])).unwrap_err();
         assert_eq!(refused.code, ResponseError::InvalidReplicationFactor);
+    }
+
+    #[test]
+    fn changes_that_break_an_internal_topic_are_refused() {
+        use crate::{NewPartitions, TopicRef, alter_configs, create_partitions, delete_topics};
+        for name in [OFFSETS_TOPIC, TRANSACTIONS_TOPIC, SHARE_STATE_TOPIC] {
+            let image = cluster(&[(1, None)]);
+            let image = apply(&image, &create_internal_topic(&image, name, &mut ids(1)).0);
+            let policy = |policy: &str| {
+                let configs = vec![("cleanup.policy".to_string(), Some(policy.to_string()))];
+                alter_configs(&image, &[(ConfigResource::Topic(name.into()), configs)], Intent::Apply)
+                    .1
+                    .remove(0)
+                    .1
+            };
+            assert_eq!(policy("compact"), Ok(()));
+
+            let more = NewPartitions { name: name.to_string(), count: 60, assignments: None };
+            for refused in [
+                policy("delete"),
+                policy("compact,delete"),
+                create_partitions(&image, &[more], Intent::Apply).1.remove(0).1,
+                delete_topics(&image, &[TopicRef::Name(name.into())]).1.remove(0).result,
+            ] {
+                let why = refused.unwrap_err().message;
+                assert!(why.contains(contents_of(name).unwrap()), "{why}");
+            }
+        }
     }
 
     #[test]

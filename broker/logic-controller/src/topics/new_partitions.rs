@@ -1,7 +1,6 @@
 //! Adds partitions to topics that exist (CreatePartitions).
 
 use chronik_base_protocol::ids::BrokerId;
-use chronik_logic_data::internal_topics::SHARE_STATE_TOPIC;
 use chronik_logic_data::metadata::{MetadataImage, MetadataRecord, TopicImage};
 use kafka_protocol::error::ResponseError;
 
@@ -133,8 +132,9 @@ fn count_added(topic: &TopicImage, request: &NewPartitions) -> Result<usize, Con
         return reject(ResponseError::InvalidPartitions, message);
     }
 
-    if request.name == SHARE_STATE_TOPIC {
-        let message = "Partitions cannot be added to this topic: share groups would not find their state, and skip records.";
+    if let Some(contents) = super::internal::contents_of(&topic.name) {
+        let message =
+            format!("Partitions cannot be added to this topic: the brokers would no longer find {contents}.");
         return reject(ResponseError::PolicyViolation, message);
     }
 

@@ -86,28 +86,31 @@ impl SegmentWriteProgress {
     pub fn take(
         &mut self,
         run: &Run,
-        mut bytes: Bytes,
+        bytes: Bytes,
         batches: &mut SegmentBatches,
         producers_at: impl FnOnce(Offset) -> ProducerStateMap,
     ) {
         self.skip_to(run.base_offset, producers_at);
 
-        let mut end = 0;
+        // A segment may have been closed within the run, so some of its batches may be synced already.
+        let mut missing = 0..0;
         for (header, range) in Batches::new(&bytes, Crc::Skip).flatten() {
             if header.last_offset() > run.last_offset {
                 // The log was truncated, but not what the WAL holds.
                 break;
             }
-            end = range.end;
+            missing.end = range.end;
+            if header.last_offset() < self.synced_end {
+                missing.start = range.end;
+            }
             let marker = bytes.get(range).and_then(|batch| EndMarker::of(&header, batch));
             self.producers.apply(&header, marker.as_ref(), header.max_timestamp);
         }
 
         self.next = run.next_offset();
-        if run.base_offset >= self.synced_end {
-            batches.first.get_or_insert(run.base_offset);
-            bytes.truncate(end);
-            batches.push(bytes);
+        if run.last_offset >= self.synced_end {
+            batches.first.get_or_insert(run.base_offset.max(self.synced_end));
+            batches.push(bytes.slice(missing));
         }
     }
 

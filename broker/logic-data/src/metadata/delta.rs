@@ -43,6 +43,7 @@ pub struct Changes {
     pub acls_changed: bool,
     pub feature_level_changed: bool,
     pub quotas_changed: bool,
+    pub users_changed: bool,
     /// A link, or the state of one of its topics.
     pub links_changed: bool,
 }
@@ -87,6 +88,7 @@ impl Changes {
         changes.feature_level_changed = base.feature_level() != next.feature_level();
         changes.acls_changed = base.acls() != next.acls();
         changes.quotas_changed = base.quotas() != next.quotas();
+        changes.users_changed = base.users() != next.users();
         changes.links_changed |= base.links.links != next.links.links;
         changes
     }
@@ -218,6 +220,7 @@ impl<'a> MetadataDelta<'a> {
             R::Acl { acl, exists } => self.set_acl(acl, *exists),
             R::Quota { entity, kind, rate } => self.set_quota(entity, *kind, *rate),
             R::ScramCredential { user, mechanism, credential } => {
+                self.changes.users_changed = true;
                 self.next.users.set(user, *mechanism, credential.as_ref())
             }
 

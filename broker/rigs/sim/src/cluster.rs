@@ -272,6 +272,7 @@ impl Cluster {
         settings.push(("listeners", format!("PLAINTEXT://{}:{CLIENT_PORT}", address_of(id))));
         if !seeds.is_empty() {
             settings.push(("chronik.peer.listener", peer(id)));
+            settings.push(("chronik.peer.tls", "disabled".to_string()));
             settings.extend((!founds).then(|| ("controller.quorum.bootstrap.servers", seeds.join(","))));
         }
         let settings: Vec<(&str, &str)> =

@@ -62,7 +62,7 @@ pub fn by_name(name: &str) -> Result<Vec<Bug>, String> {
 /// With its own mix, the search for a bug begins at this seed, which is known to detect it. The lower ones come last.
 pub fn first_seed_for(bug: Bug) -> u64 {
     match bug {
-        Bug::RestartedBrokersLeaveAlone => 150,
+        Bug::RestartedBrokersLeaveAlone => 177,
         Bug::DropTombstonesEarly => 73,
         Bug::TruncatedByHighWatermark => 68,
         Bug::EpochsBeforeDurable => 49,
@@ -75,6 +75,7 @@ pub fn first_seed_for(bug: Bug) -> u64 {
         Bug::RemovalsForgotten | Bug::LiveObjectSwept => 15,
         Bug::CheckpointAheadOfItem | Bug::AnswerBeforeDurable => 11,
         Bug::CompleteBeforeMarkers => 10,
+        Bug::DamagedFollowerDeletesLog => 5,
         Bug::ShortLogLeads => 3,
         Bug::DamageLosesWholeGroup => 2,
         _ => 0,

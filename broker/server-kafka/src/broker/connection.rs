@@ -1,13 +1,17 @@
 //! What the broker knows of a client's connection.
 
+use std::collections::HashSet;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
 use chronik_base_protocol::ids::BrokerId;
+use chronik_base_protocol::ids::TopicIdPartition;
+use chronik_logic_data::metadata::MetadataImage;
 use chronik_logic_data::security::ANONYMOUS;
 use chronik_logic_data::security::acl::Standing;
+use chronik_logic_data::security::users::ScramMechanism;
 use kafka_protocol::protocol::StrBytes;
 
 use super::pace::ReadPace;
@@ -29,6 +33,10 @@ pub struct ConnectionInfo {
     pub standing_via: Option<Standing>,
     /// The user name that the client has authenticated as, by its certificate or by SASL. It never changes.
     pub authenticated: OnceLock<String>,
+    /// Set if the user has logged in with a password that is stored in the metadata: the mechanisms whose credentials count.
+    pub stored_credentials: OnceLock<Vec<ScramMechanism>>,
+    /// The partitions that it has written to without waiting for the flush, as with `acks=0`, since its last read.
+    pub unawaited: Mutex<HashSet<TopicIdPartition>>,
     pub quotas: ConnectionQuotas,
     pub read_pause: ReadPause,
     pub read_pace: ReadPace,
@@ -65,10 +73,18 @@ impl ConnectionInfo {
             via: None,
             standing_via: None,
             authenticated: OnceLock::new(),
+            stored_credentials: OnceLock::new(),
+            unawaited: Mutex::default(),
             quotas: ConnectionQuotas::default(),
             read_pause: ReadPause { origin: Instant::now(), until_us: AtomicU64::new(0) },
             read_pace: ReadPace::default(),
         }
+    }
+
+    /// Whether the client has logged in with a stored credential that the image lacks.
+    pub fn is_user_deleted(&self, image: &MetadataImage) -> bool {
+        let is_missing = |mechanism: &ScramMechanism| image.users().get(self.user(), *mechanism).is_none();
+        self.stored_credentials.get().is_some_and(|mechanisms| mechanisms.iter().all(is_missing))
     }
 
     /// The name in the principal `User:NAME`.

@@ -281,6 +281,10 @@ impl<'a> Session<'a> {
                 response.session_lifetime_ms = lifetime.map_or(0, |lifetime| lifetime.as_millis() as i64);
                 None
             }
+            // Clients give up after the error for a wrong token, but try again after a closed connection.
+            Err(why @ StepError::Rejected { cause: AuthError::SigningKeysUnavailable, .. }) => {
+                return Err(why.into());
+            }
             Err(why) => {
                 let message =
                     "Authentication failed: wrong user, password or token. The broker's log has the cause";
@@ -313,6 +317,17 @@ impl<'a> Session<'a> {
         let first = self.conn.authenticated.get_or_init(|| user.clone());
         if *first != user {
             return Err(StepError::UserChanged { first: first.clone(), user });
+        }
+
+        if let Some(mechanisms) = mechanism.verifier.stored_credentials() {
+            self.conn.stored_credentials.get_or_init(|| mechanisms);
+            // From here on, a deletion closes the connection. One may have happened during the check of the password.
+            if self.conn.is_user_deleted(&self.broker.metadata.image()) {
+                return Err(StepError::Rejected {
+                    mechanism: mechanism.name.clone(),
+                    cause: AuthError::UnknownUser,
+                });
+            }
         }
 
         // The session ends with the credential or at the limit of the mechanism, whichever comes first.

@@ -24,6 +24,7 @@ use tokio::sync::futures::Notified;
 use super::activity::{Activity, CloseReason};
 use super::authentication::{self, Session};
 use super::budget::{Budget, Charge};
+use super::ordering;
 use super::responses::{self, Pending, Responses, WriteError, WriteHalf, WriterGone};
 use crate::api::quota::Account;
 use crate::api::{self, ApiKey, Close, Reply, Request, RequestHead, RequestPermit};
@@ -340,14 +341,12 @@ impl Reader<'_> {
             };
         }
 
-        let facts = guard::check_header(&frame).map_err(|e| self.protocol_error(&e.to_string()))?;
-        let head = RequestHead {
-            api_key: facts.api_key,
-            version: facts.api_version,
-            correlation_id: facts.correlation_id,
-            client_id: facts.client_id.map(|id| self.client_id.of(&id)),
-        };
-        let header_bytes = facts.header_bytes;
+        let (head, header_bytes) = self.read_header(&frame)?;
+        let api_key = head.api_key;
+        if ordering::may_wait(api_key, self.conn) {
+            let written = ordering::until_written(api_key, self.broker, self.conn, self.responses);
+            self.unless_closed(Box::pin(written)).await?;
+        }
         let cost = self.cost_of(&head, &frame[header_bytes..])?;
 
         let bytes = frame.len();
@@ -390,7 +389,25 @@ impl Reader<'_> {
         })
         .await;
         let reply = reply.map_err(|Close(why)| self.protocol_error(&why))?;
-        self.send_charged(reply, kept.and_then(Arc::into_inner)).await
+        match reply {
+            Reply::Later(stored) if api_key == ApiKey::Produce as i16 => {
+                self.push(Pending::Storing(stored)).await
+            }
+            reply => self.send_charged(reply, kept.and_then(Arc::into_inner)).await,
+        }
+    }
+
+    /// The header of a request, and its length.
+    #[inline]
+    fn read_header(&mut self, frame: &[u8]) -> Result<(RequestHead, usize), Shutdown> {
+        let facts = guard::check_header(frame).map_err(|e| self.protocol_error(&e.to_string()))?;
+        let head = RequestHead {
+            api_key: facts.api_key,
+            version: facts.api_version,
+            correlation_id: facts.correlation_id,
+            client_id: facts.client_id.map(|id| self.client_id.of(&id)),
+        };
+        Ok((head, facts.header_bytes))
     }
 
     /// A body must pass the guard before it is decoded. The guard also says how much memory its handler will take.
@@ -421,7 +438,11 @@ impl Reader<'_> {
             }
             (Reply::Later(response), _) => Pending::Later(response),
         };
-        self.responses.push(pending).await.map_err(|WriterGone| Shutdown::Abort)
+        self.push(pending).await
+    }
+
+    async fn push(&self, response: Pending) -> Result<(), Shutdown> {
+        self.responses.push(response).await.map_err(|WriterGone| Shutdown::Abort)
     }
 
     /// Closes the connection because of an invalid request or a response that could not be built.

@@ -7,10 +7,11 @@ use std::time::{Duration, Instant};
 
 use chronik_base_logging::LineLimit;
 use chronik_base_threads::{BoxFuture, lock};
+use chronik_logic_data::metadata::MetadataImage;
 use chronik_logic_data::metadata::config::settings;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::task::JoinSet;
+use tokio::task::{AbortHandle, JoinSet};
 
 use super::activity::{Activity, CloseReason};
 use super::budget::{Budget, HOLD_LIMIT};
@@ -35,7 +36,7 @@ pub struct Connections {
 #[derive(Default)]
 struct Open {
     next: u64,
-    activities: HashMap<u64, (Arc<Activity>, Arc<ConnectionInfo>)>,
+    activities: HashMap<u64, (Arc<Activity>, Arc<ConnectionInfo>, AbortHandle)>,
     /// The number of open connections by client address.
     by_address: HashMap<IpAddr, usize>,
     tasks: JoinSet<()>,
@@ -49,7 +50,24 @@ impl Connections {
         let budget =
             Arc::new(Budget::new(config.requests_max, config.request_memory_bytes, &broker.metrics.network));
         let descriptors = Arc::new(Semaphore::new(descriptors.min(Semaphore::MAX_PERMITS)));
-        Arc::new(Connections { broker, budget, descriptors, open: Mutex::default(), started: Instant::now() })
+        let connections = Arc::new(Connections {
+            broker,
+            budget,
+            descriptors,
+            open: Mutex::default(),
+            started: Instant::now(),
+        });
+
+        // At once, because the user may be created again with another password.
+        let weak = Arc::downgrade(&connections);
+        connections.broker.metadata.subscribe(Box::new(move |image, changes| {
+            if changes.users_changed
+                && let Some(connections) = weak.upgrade()
+            {
+                connections.close_deleted_users(image);
+            }
+        }));
+        connections
     }
 
     fn open(&self) -> MutexGuard<'_, Open> {
@@ -136,15 +154,16 @@ impl Connections {
         let id = open.next;
         open.next += 1;
         let conn = Arc::new(ConnectionInfo::new(peer, name.clone()));
-        open.activities.insert(id, (activity.clone(), conn.clone()));
+        let listed = (activity.clone(), conn.clone());
 
         let this = self.clone();
-        open.tasks.spawn(async move {
+        let task = open.tasks.spawn(async move {
             let _guard = ConnectionGuard { connections: this.clone(), id, address };
             connection::serve(stream, conn, this.broker.clone(), this.budget.clone(), activity).await;
             // The connection's place among the process's file descriptors is free only now that its socket is closed.
             drop(descriptor);
         });
+        open.activities.insert(id, (listed.0, listed.1, task));
     }
 
     /// Closes connections that are idle, or that do not complete a request in time. Runs until dropped.
@@ -160,7 +179,7 @@ impl Connections {
             // An incomplete request may hold memory, so it gets less time while others wait for that.
             let stalled =
                 if self.budget.has_waiters() { partial_limit.min(HOLD_LIMIT) } else { partial_limit };
-            for (activity, conn) in self.open().activities.values() {
+            for (activity, conn, _) in self.open().activities.values() {
                 let (time, partial) = activity.idle_time();
                 // The time for which a connection was muted does not count as idle.
                 let unmuted = self.broker.throttler.muted_until(conn).map_or(time, |end| end.elapsed());
@@ -170,6 +189,16 @@ impl Connections {
                     _ => {}
                 }
             }
+        }
+    }
+
+    fn close_deleted_users(&self, image: &MetadataImage) {
+        let is_closed = |(_, conn, _): &&(_, Arc<ConnectionInfo>, _)| conn.is_user_deleted(image);
+        let closed: Vec<_> = self.open().activities.values().filter(is_closed).cloned().collect();
+        // A request to close is only noticed by a connection that waits, and a client could keep it busy.
+        for (_, conn, task) in closed {
+            tracing::info!(peer = %conn.peer, "connection closed: its user {:?} was deleted", conn.user());
+            task.abort();
         }
     }
 
@@ -191,7 +220,7 @@ impl Connections {
         let mut tasks = {
             let mut open = self.open();
             open.stopping = true;
-            for (activity, _) in open.activities.values() {
+            for (activity, ..) in open.activities.values() {
                 activity.request_close(CloseReason::Stopping);
             }
             std::mem::take(&mut open.tasks)
@@ -230,7 +259,7 @@ impl Drop for ConnectionGuard {
         }
         drop(open);
 
-        if let Some((_, conn)) = &closed {
+        if let Some((_, conn, _)) = &closed {
             self.connections.broker.shares.disconnected(conn.id);
         }
         self.connections.broker.metrics.network.connections.dec();

@@ -7,6 +7,7 @@ pub(crate) mod connection;
 mod creation_rate;
 pub mod descriptors;
 pub mod listener;
+mod ordering;
 mod responses;
 mod slow_readers;
 pub mod socket;

@@ -3,14 +3,13 @@
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::io;
-use std::pin::Pin;
 use std::sync::{Mutex, MutexGuard};
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
 use chronik_base_net::vectored;
-use chronik_base_threads::lock;
+use chronik_base_threads::{BoxFuture, lock};
 use futures::FutureExt;
 use tokio::io::AsyncWrite;
 use tokio::time::{Instant, timeout};
@@ -48,7 +47,9 @@ pub enum Pending {
     Ready(Frame),
     /// Its memory counts until it is sent.
     Charged(Frame, Charge),
-    Later(Pin<Box<dyn Future<Output = Result<Frame, Close>> + Send>>),
+    Later(BoxFuture<'static, Result<Frame, Close>>),
+    /// A response to Produce, which waits for its records to be stored.
+    Storing(BoxFuture<'static, Result<Frame, Close>>),
 }
 
 /// The responses that are to be sent, in the order of their requests. Reader and writer are polled together, the reader
@@ -112,6 +113,23 @@ impl Responses {
         poll_fn(|_| self.poll_fewer_than(1).map(drop)).await;
     }
 
+    /// Waits until the responses to all Produce requests are complete, even those behind a response that waits, such as a Fetch's.
+    pub async fn until_stored(&self) {
+        poll_fn(|context| {
+            let mut queue = self.queue();
+            // The writer may complete the response first.
+            queue.reader_waits = true;
+            for pending in &mut queue.pending {
+                let Pending::Storing(response) = pending else { continue };
+                let done = ready!(response.as_mut().poll(context));
+                *pending = Pending::Later(Box::pin(std::future::ready(done)));
+            }
+            queue.reader_waits = false;
+            Poll::Ready(())
+        })
+        .await;
+    }
+
     /// Needs no waker: [`Responses::poll_take`] wakes the task.
     fn poll_fewer_than(&self, count: usize) -> Poll<MutexGuard<'_, Queue>> {
         let mut queue = self.queue();
@@ -135,11 +153,13 @@ impl Responses {
         {
             let frame = match next {
                 Pending::Ready(frame) | Pending::Charged(frame, _) => std::mem::take(frame),
-                Pending::Later(response) => match response.as_mut().poll(context) {
-                    // Responses cannot be skipped: the client would match the next one to the wrong request.
-                    Poll::Ready(done) => done?,
-                    Poll::Pending => break,
-                },
+                Pending::Later(response) | Pending::Storing(response) => {
+                    match response.as_mut().poll(context) {
+                        // Responses cannot be skipped: the client would match the next one to the wrong request.
+                        Poll::Ready(done) => done?,
+                        Poll::Pending => break,
+                    }
+                }
             };
             bytes += frame.len();
             out.extend(frame.pieces);

@@ -272,7 +272,9 @@ async fn offsets_of_a_deleted_topic_are_removed() {
     assert_eq!(committed(&fixture.broker.groups, "g").await, None);
     assert_eq!(committed(&fixture.restarted().broker.groups, "g").await, None);
     // Without the internal topic there is no coordinator. The topic is created again on demand.
-    delete(OFFSETS_TOPIC).await;
+    let topic_id = fixture.broker.metadata.image().topic(OFFSETS_TOPIC).unwrap().id;
+    let removal = chronik_logic_data::metadata::MetadataRecord::RemoveTopic { topic_id };
+    fixture.broker.metadata.change(|_| Ok((vec![removal.clone()], ()))).await.unwrap();
     let answer = fixture.broker.groups.call("g", fetch("g")).await.unwrap();
     assert_eq!(answer.unwrap_err(), ResponseError::NotCoordinator);
     fixture.broker.groups.ensure_topic().await.unwrap();

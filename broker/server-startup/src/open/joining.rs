@@ -8,7 +8,7 @@ use chronik_base_threads::control;
 use chronik_cluster_monitoring::health::Health;
 use chronik_cluster_monitoring::metrics::Metrics;
 use chronik_cluster_peer::{Introduction, PEER_LISTENER, Peers};
-use chronik_cluster_quorum::{Seeds, is_founder, join_cluster};
+use chronik_cluster_quorum::{LISTENING_TIME, Seeds, calling_members, is_founder, join_cluster};
 use chronik_logic_controller::Join;
 use chronik_logic_data::feature_level::FEATURE_LEVEL;
 use chronik_logic_data::metadata::{Listener as AdvertisedListener, SecurityProtocol};
@@ -95,7 +95,8 @@ pub(super) async fn listen_to_peers(
     Ok(Some((peers, registered)))
 }
 
-/// Joins the cluster of the seeds, if this disk belongs to none yet, and this broker is not the one to found it.
+/// Joins the cluster of the seeds, or the one that calls this broker, if this disk belongs to none yet, and this broker is not
+/// the one to found it.
 pub(super) async fn join_if_new(
     config: &Config,
     health: &Health,
@@ -103,13 +104,38 @@ pub(super) async fn join_if_new(
     seeds: &mut Seeds,
     ids: &mut Identities,
 ) -> Result<()> {
-    if ids.data.bootstrapped || seeds.addresses.is_empty() {
+    if ids.data.bootstrapped {
         return Ok(());
     }
-    if founds_for_voters(config, health, peers, seeds, &ids.data).await {
+    if seeds.addresses.is_empty() {
+        let addresses = listen_for_cluster(config, health, peers).await?;
+        if addresses.is_empty() {
+            return Ok(());
+        }
+        tracing::info!(
+            "the data directory is empty, but brokers of a cluster call this one: {}",
+            addresses.join(", ")
+        );
+        *seeds = Seeds { addresses, current: None };
+    } else if founds_for_voters(config, health, peers, seeds, &ids.data).await {
         return Ok(());
     }
     join_seeds(config, health, peers, seeds, ids).await
+}
+
+/// Gives the brokers of an existing cluster time to call this one. Returns their addresses.
+async fn listen_for_cluster(config: &Config, health: &Health, peers: &Peers) -> Result<Vec<String>> {
+    // No cluster knows a port that the system has just chosen.
+    let is_port_known = config.peer_listener.as_ref().is_some_and(|listener| listener.advertised.port != 0);
+    let is_skipped = cfg!(debug_assertions) && std::env::var_os("CHRONIK_TEST_FOUND_AT_ONCE").is_some();
+    if is_port_known && !is_skipped {
+        let why = "listening for the brokers of an existing cluster, before a new one is created";
+        tracing::info!("{why}");
+        health.unmet("joined", why);
+        tokio::time::sleep(LISTENING_TIME).await;
+        health.met("joined");
+    }
+    Ok(calling_members(peers)?)
 }
 
 /// Whether this broker, whose disk is empty, founds the cluster for all voters of a KRaft configuration.

@@ -205,9 +205,7 @@ fn report_losses(before: &LinkStatus, filter: &Regex, out: &mut impl Write) -> R
     writeln!(
         out,
         "Records written to the source in the last {time} may be missing, including parts of transactions. \
-         Consumers may read records again. \
-         Applications that write results to these topics may have offsets beyond the copied results: \
-         with `chronik groups reset-offsets`, move these offsets back by that time plus their lag."
+         Consumers read again what they have read since their offsets were last copied."
     )?;
     for problem in before.all_problems() {
         writeln!(out, "Before the promotion: {problem}")?;

@@ -13,7 +13,7 @@ use thiserror::Error;
 use super::durable;
 
 const FILE: &str = "chronik.identity.json";
-const LOCK: &str = "chronik.lock";
+pub(super) const LOCK: &str = "chronik.lock";
 const FORMAT: u32 = 1;
 /// The JSON member with the checksum of all other members. Earlier versions neither write nor read it.
 const CHECKSUM: &str = "crc32c";

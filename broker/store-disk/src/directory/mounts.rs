@@ -28,6 +28,30 @@ pub fn is_mount_point(dir: &Path) -> bool {
     parse(&read()).any(|mount| mount.point == dir)
 }
 
+/// The mount that holds a directory. Of several mounts at one point, the last hides the others.
+fn mount_of<'a>(mountinfo: &'a str, dir: &Path) -> Option<Mount<'a>> {
+    let above = parse(mountinfo).filter(|mount| dir.starts_with(mount.point));
+    above.max_by_key(|mount| mount.point.as_os_str().len())
+}
+
+/// Whether the root file system is an overlay, as that of a container is.
+pub fn is_root_overlay() -> bool {
+    mount_of(&read(), Path::new("/")).is_some_and(|root| root.file_system == "overlay")
+}
+
+/// Whether a directory is on a mount of its own, as opposed to the root file system or a `/tmp` in memory.
+pub fn is_on_volume(dir: &Path) -> bool {
+    let dir = std::path::absolute(dir).unwrap_or_default();
+    let resolved = dir.ancestors().find_map(|existing| existing.canonicalize().ok()).unwrap_or_default();
+    is_on_volume_in(&read(), &resolved)
+}
+
+fn is_on_volume_in(mountinfo: &str, dir: &Path) -> bool {
+    mount_of(mountinfo, dir).is_some_and(|Mount { point, file_system, .. }| {
+        point != Path::new("/") && (point, file_system) != (Path::new("/tmp"), "tmpfs")
+    })
+}
+
 /// The mounts that hold these directories, such as `xfs:/ ext4:/wal`. The text stays the same if a new disk takes the place of
 /// an old one. It is empty if a mount is not known.
 pub fn describe(dirs: &[&Path]) -> String {
@@ -37,9 +61,7 @@ pub fn describe(dirs: &[&Path]) -> String {
 fn describe_in(mountinfo: &str, dirs: &[&Path]) -> Option<String> {
     let mut mounts = Vec::new();
     for dir in dirs {
-        // Of several mounts at one point, the last hides the others.
-        let above = parse(mountinfo).filter(|mount| dir.starts_with(mount.point));
-        let mount = above.max_by_key(|mount| mount.point.as_os_str().len())?;
+        let mount = mount_of(mountinfo, dir)?;
         mounts.push(format!("{}:{}", mount.file_system, mount.root));
     }
     mounts.dedup();
@@ -49,6 +71,14 @@ fn describe_in(mountinfo: &str, dirs: &[&Path]) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn neither_the_root_nor_tmp_in_memory_is_a_volume() {
+        let mountinfo = "1 0 0:50 / / ro - overlay overlay rw\n2 1 0:51 / /tmp rw - tmpfs tmpfs rw\n\
+                         3 1 8:1 /v /data rw - xfs /dev/sda1 rw";
+        let found = ["/home/u", "/tmp/k", "/data/wal"].map(|dir| is_on_volume_in(mountinfo, Path::new(dir)));
+        assert_eq!(found, [false, false, true]);
+    }
 
     #[test]
     fn a_new_disk_looks_like_the_old_one_and_a_missing_one_does_not() {

@@ -71,6 +71,10 @@ impl PartitionHandle for Partition {
         self.appender().until_committed(end)
     }
 
+    fn until_durable(&self) -> Option<Confirmation> {
+        self.appender().until_durable(self.offsets().log_end).ok().flatten()
+    }
+
     fn resynchronize(&self) -> Result<(), NoOtherInSync> {
         self.withdrawing().resynchronize()
     }

@@ -35,6 +35,10 @@ pub trait Logs: Send + Sync {
     fn replica_lag(&self) -> Offset {
         0
     }
+    /// For how long this broker has not heard from `leader`, of which it follows partitions.
+    fn leader_silence_ms(&self, _leader: BrokerId) -> i64 {
+        0
+    }
     /// How many partitions are not served because records were lost.
     fn partitions_fenced(&self) -> usize {
         0
@@ -152,6 +156,11 @@ pub trait PartitionHandle: Send + Sync {
 
     /// The result resolves when the records below `end`, which were acknowledged, are committed. `None` if they already are.
     fn until_committed(&self, end: Offset) -> Option<Confirmation>;
+
+    /// The result resolves when all records that were appended so far are durable here. `None` if they already are.
+    fn until_durable(&self) -> Option<Confirmation> {
+        None
+    }
 
     /// Makes this replica leave the ISR, discard its log, and fetch it again from the leader.
     ///

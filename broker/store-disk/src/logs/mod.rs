@@ -580,6 +580,10 @@ impl Logs for LogManager {
             .unwrap_or(0)
     }
 
+    fn leader_silence_ms(&self, leader: BrokerId) -> i64 {
+        self.queues.leader(leader).silence_ms()
+    }
+
     fn partitions_fenced(&self) -> usize {
         self.fenced().len()
     }

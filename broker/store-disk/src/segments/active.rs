@@ -7,12 +7,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use chronik_base_protocol::ids::Offset;
 use chronik_base_protocol::record_batch::NO_TIMESTAMP;
-use chronik_logic_data::log::{FirstBatch, trim_run};
 use chronik_logic_data::simulated_bug;
 use chronik_logic_data::store::checkpoint::SegmentState;
 
 use super::append::{Append, Flushed, LastBlock};
-use super::chunk::bytes_in;
+use super::chunk::{Batch, bytes_in};
 use super::index::{self, Entry, Indexed};
 use super::{Chunk, Limits, Segment, Segments, indexed};
 use crate::directory::durable::sync_dir;
@@ -28,6 +27,23 @@ pub(super) struct Unsynced {
     unflushed: Vec<Bytes>,
 }
 
+fn first_timestamp(batches: &[Batch]) -> i64 {
+    batches.first().map_or(NO_TIMESTAMP, |batch| batch.latest_timestamp)
+}
+
+/// How many of these batches fit into a file that has `bytes`. An empty file takes any batch. Age is the distance between record
+/// timestamps, so a file without a first timestamp is never too old.
+fn fitting(mut bytes: u64, first_timestamp: i64, batches: &[Batch], limits: &Limits) -> usize {
+    let fits = |batch: &&Batch| {
+        let was_empty = bytes == 0;
+        bytes += batch.bytes;
+        let is_young =
+            first_timestamp < 0 || batch.latest_timestamp.saturating_sub(first_timestamp) <= limits.age_ms;
+        was_empty || (bytes <= limits.bytes && is_young)
+    };
+    batches.iter().take_while(fits).count()
+}
+
 impl Segments {
     /// Like [`Segments::append`], but leaves out the batches that are in synced segments already.
     pub fn append_missing(&mut self, chunk: &Chunk<'_>, limits: &Limits) -> io::Result<()> {
@@ -36,11 +52,7 @@ impl Segments {
             return self.append(chunk, limits);
         }
 
-        let missing = chunk
-            .pieces
-            .iter()
-            .map(|piece| trim_run(piece, first, usize::MAX, FirstBatch::Always, chunk.next));
-        let pieces: Vec<_> = missing.filter(|piece| !piece.is_empty()).collect();
+        let pieces = chunk.pieces_of(first..chunk.next);
         if pieces.is_empty() {
             return Ok(());
         }
@@ -48,25 +60,83 @@ impl Segments {
     }
 
     /// Appends complete batches. They are only queued until a flush, and [`Segments::end`] leaves them out until [`Segments::sync`].
+    ///
+    /// As in Kafka, each batch that does not fit into the active file begins a new one. So the files do not depend on how the
+    /// batches were grouped into chunks.
     pub fn append(&mut self, chunk: &Chunk<'_>, limits: &Limits) -> io::Result<()> {
-        let Chunk { first, next, now_ms, .. } = *chunk;
-        let batches = chunk.batches();
-        let bytes = bytes_in(chunk.pieces);
-        let first_timestamp = batches.first().map_or(NO_TIMESTAMP, |(_, latest)| *latest);
-        let max_timestamp = batches.iter().map(|(_, latest)| *latest).fold(NO_TIMESTAMP, i64::max);
+        self.append_reporting(chunk, limits, || {})
+    }
 
-        // A batch that does not fit by size or age begins a new file, after the current one is synced.
-        // Age is the distance between record timestamps, so a file without a first timestamp is never too old.
-        let is_young = |s: &SegmentState| {
-            s.first_timestamp < 0 || max_timestamp.saturating_sub(s.first_timestamp) <= limits.age_ms
-        };
-        let fits = |s: &SegmentState| s.bytes == 0 || (s.bytes + bytes <= limits.bytes && is_young(s));
-        let mut state = match self.active() {
-            Some(state) if fits(state) => state.clone(),
-            _ => {
+    /// Like [`Segments::append`]. A chunk that is divided takes a flush for each file, and calls `progressed` between them.
+    pub fn append_reporting(
+        &mut self,
+        chunk: &Chunk<'_>,
+        limits: &Limits,
+        progressed: impl Fn(),
+    ) -> io::Result<()> {
+        let batches = chunk.batches();
+        let mut rest = &batches[..];
+        let mut first = chunk.first;
+        loop {
+            let (continued, count) = self.file_for(rest, limits);
+            let (part, later) = rest.split_at(count);
+            let next = part
+                .last()
+                .filter(|_| !later.is_empty())
+                .map_or(chunk.next, |last| last.header.next_offset());
+            let trimmed = (count < batches.len()).then(|| chunk.pieces_of(first..next));
+            let pieces = trimmed.as_deref().unwrap_or(chunk.pieces);
+            self.append_to(continued.cloned(), &Chunk { pieces, first, next, ..*chunk }, part)?;
+            if first > chunk.first {
+                progressed();
+            }
+
+            if later.is_empty() {
+                return Ok(());
+            }
+            (rest, first) = (later, next);
+        }
+    }
+
+    /// Whether [`Segments::append`] would put all batches of the chunk into one file, even if the active one is closed before.
+    pub fn takes_in_one_file(&self, chunk: &Chunk<'_>, limits: &Limits) -> bool {
+        let batches = chunk.batches();
+        let in_new_file = fitting(0, first_timestamp(&batches), &batches, limits);
+        !limits.divides_chunks || self.file_for(&batches, limits).1.min(in_new_file) == batches.len()
+    }
+
+    /// The file for the first of these batches, or `None` for a new one, and how many of them fit into it.
+    fn file_for(&self, batches: &[Batch], limits: &Limits) -> (Option<&SegmentState>, usize) {
+        let in_active =
+            self.active().map(|state| (state, fitting(state.bytes, state.first_timestamp, batches, limits)));
+        match in_active {
+            Some((state, count)) if count == batches.len() || (count > 0 && limits.divides_chunks) => {
+                (Some(state), count)
+            }
+            _ if !limits.divides_chunks => (None, batches.len()),
+            _ => (None, fitting(0, first_timestamp(batches), batches, limits)),
+        }
+    }
+
+    /// Appends a chunk with these `batches` to the active file, if that is `continued`. Otherwise, that file is synced, and a new
+    /// one begins.
+    fn append_to(
+        &mut self,
+        continued: Option<SegmentState>,
+        chunk: &Chunk<'_>,
+        batches: &[Batch],
+    ) -> io::Result<()> {
+        let Chunk { first, next, now_ms, .. } = *chunk;
+        let mut state = match continued {
+            Some(state) => state,
+            None => {
                 self.sync()?;
                 self.cut_padding();
-                SegmentState { first_timestamp, begun_ms: now_ms, ..self.new_segment(first)? }
+                SegmentState {
+                    first_timestamp: first_timestamp(batches),
+                    begun_ms: now_ms,
+                    ..self.new_segment(first)?
+                }
             }
         };
 
@@ -75,16 +145,16 @@ impl Segments {
         unsynced.unflushed.extend_from_slice(chunk.pieces);
 
         // Index the batches. The file stays dense as long as there is no gap between its offsets.
-        for (header, latest) in batches {
-            let entry = unsynced.indexed.as_mut().and_then(|indexed| indexed.note(&header, latest));
+        for Batch { header, latest_timestamp, .. } in batches {
+            let entry = unsynced.indexed.as_mut().and_then(|indexed| indexed.note(header, *latest_timestamp));
+            state.max_timestamp = state.max_timestamp.max(*latest_timestamp);
             unsynced.entries.extend(entry);
             state.is_dense &= header.base_offset == state.end_offset;
             state.end_offset = header.next_offset();
         }
         state.is_dense &= state.end_offset == next;
-        state.bytes += bytes;
+        state.bytes += bytes_in(chunk.pieces);
         state.end_offset = next;
-        state.max_timestamp = state.max_timestamp.max(max_timestamp);
         state.written_ms = now_ms;
         self.unsynced = Some(Unsynced { state, ..unsynced });
         Ok(())

@@ -74,12 +74,14 @@ pub struct Limits {
     pub bytes: u64,
     /// `segment.ms`: the maximum time between the timestamps of the first and the last batch.
     pub age_ms: i64,
+    /// Whether a file may end between the batches of one chunk. Otherwise, a chunk that does not fit begins a new file.
+    pub divides_chunks: bool,
 }
 
 impl Limits {
     pub fn of(config: &TopicConfig) -> Limits {
         let bytes = u64::try_from(config.segment_bytes).unwrap_or(1 << 30);
-        Limits { bytes, age_ms: config.segment_ms }
+        Limits { bytes, age_ms: config.segment_ms, divides_chunks: false }
     }
 }
 

@@ -24,7 +24,7 @@ pub fn read(
     Ok(super::read(place, Selection { from, to, max_bytes, first_batch }, ReadAhead::None, &|_| {})?.bytes)
 }
 
-const LIMITS: Limits = Limits { bytes: 100_000, age_ms: i64::MAX };
+const LIMITS: Limits = Limits { bytes: 100_000, age_ms: i64::MAX, divides_chunks: true };
 
 fn append(segments: &mut Segments, offset: Offset, len: usize) {
     let bytes = batch(offset, len);
@@ -191,7 +191,7 @@ fn the_newest_file_is_closed_by_age() {
     // By the records' own times, too.
     let bytes = BatchBuilder::new().at(101, LeaderEpoch(0)).record(9999, None, None).build();
     let late = Chunk { pieces: &[bytes.into()], first: 101, next: 102, now_ms: 0 };
-    segments.append(&late, &Limits { bytes: 100_000, age_ms: 100 }).unwrap();
+    segments.append(&late, &Limits { bytes: 100_000, age_ms: 100, divides_chunks: true }).unwrap();
     segments.sync().unwrap();
     assert_eq!(segments.states().last().unwrap().base_offset, 101);
 }
@@ -306,11 +306,56 @@ fn a_consumer_of_small_batches_needs_no_index_after_its_first_read() {
 }
 
 #[test]
+fn segments_do_not_depend_on_how_batches_are_grouped() {
+    let dated = |offset: i64| {
+        BatchBuilder::new().at(offset, LeaderEpoch(0)).record(offset * 10, None, Some(&[7; 100])).build()
+    };
+    let batch_bytes = dated(0).len() as u64;
+    for limits in [
+        Limits { bytes: u64::MAX, age_ms: 65, divides_chunks: true },
+        Limits { bytes: 7 * batch_bytes, age_ms: i64::MAX, divides_chunks: true },
+    ] {
+        for batches_per_chunk in [1, 4, 20] {
+            let dir = tempfile::tempdir().unwrap();
+            let mut segments = Segments::new(dir.path().join("topic/0"), Vec::new());
+            for first in (0..20).step_by(batches_per_chunk) {
+                let next = first + batches_per_chunk as i64;
+                let run = (first..next).flat_map(dated).collect::<Vec<u8>>().into();
+                segments.append(&Chunk { pieces: &[run], first, next, now_ms: 0 }, &limits).unwrap();
+            }
+            segments.sync().unwrap();
+
+            let files = segments
+                .segments
+                .values()
+                .map(|file| (file.state.base_offset, file.state.bytes / batch_bytes));
+            assert_eq!(Vec::from_iter(files), [(0, 7), (7, 7), (14, 6)], "{batches_per_chunk} in a chunk");
+        }
+    }
+}
+
+#[test]
+fn a_divided_chunk_reports_each_flush() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut segments = Segments::new(dir.path().join("topic/0"), Vec::new());
+    let pieces: Vec<bytes::Bytes> = (0..4).map(|offset| batch(offset, 60_000).into()).collect();
+    let steps = std::cell::Cell::new(0);
+    let chunk = Chunk { pieces: &pieces, first: 0, next: 4, now_ms: 0 };
+    segments.append_reporting(&chunk, &LIMITS, || steps.update(|count| count + 1)).unwrap();
+    assert_eq!((steps.get(), segments.end()), (3, 3));
+}
+
+#[test]
 fn a_chunk_may_have_more_pieces_than_one_write_takes() {
     let dir = tempfile::tempdir().unwrap();
     let mut segments = Segments::new(dir.path().join("topic/0"), Vec::new());
     let pieces: Vec<bytes::Bytes> = (0..3000).map(|offset| batch(offset, 10).into()).collect();
-    segments.append(&Chunk { pieces: &pieces, first: 0, next: 3000, now_ms: 0 }, &LIMITS).unwrap();
+    segments
+        .append(
+            &Chunk { pieces: &pieces, first: 0, next: 3000, now_ms: 0 },
+            &Limits { bytes: 1 << 20, ..LIMITS },
+        )
+        .unwrap();
     segments.sync().unwrap();
     let place = segments.find(0).unwrap().unwrap();
     assert!(read(&place, 0, 3000, 1 << 20, FirstBatch::Always).unwrap() == pieces.concat());

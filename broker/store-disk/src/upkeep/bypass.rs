@@ -87,12 +87,12 @@ fn write(partition: &Arc<Partition>, run: &Entry) -> io::Result<Option<BypassIte
     let now_ms = partition.disk.now_ms();
     let mut write = SegmentWrite::begin(partition);
     let mut bytes_left = earlier_bytes_max(partition, run);
-    while write.has_more() {
-        if bytes_left == 0 {
-            partition.segment_writing().flush_bypassing(run.is_quiet)?;
-            return write.finish().map(|()| None);
-        }
+    while bytes_left > 0 && write.has_more() {
         bytes_left = bytes_left.saturating_sub(write.chunk(bytes_left, now_ms)?);
+    }
+    if write.has_more() || !write.can_finish_with(run.first..run.last + 1, &run.body) {
+        partition.segment_writing().flush_bypassing(run.is_quiet)?;
+        return write.finish().map(|()| None);
     }
     write.finish_with(run.first..run.last + 1, &run.body, run.is_quiet, now_ms).map(Some)
 }

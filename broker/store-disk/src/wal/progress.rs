@@ -62,6 +62,14 @@ impl SharedProgress {
         Unfinished { progress: self, number }
     }
 
+    /// Notes that the device has finished one of several steps, which the oldest write may be waiting for.
+    pub fn note_step(&self) {
+        let unfinished = lock(&self.unfinished);
+        if !unfinished.is_empty() {
+            self.oldest.busy_since(Some(Instant::now()));
+        }
+    }
+
     pub fn age(&self) -> Duration {
         self.oldest.age()
     }

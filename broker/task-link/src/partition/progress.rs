@@ -36,7 +36,9 @@ impl PartitionCopy {
         Some(PartitionProgress {
             id: self.partition.id,
             leader_epoch: self.epoch,
+            start: log.start,
             high_watermark: log.high_watermark,
+            unstable_records: log.high_watermark - log.last_stable,
             end: log.end,
             open_transactions: self.partition.linked().abort_markers().len(),
             is_verified,

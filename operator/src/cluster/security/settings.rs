@@ -97,10 +97,10 @@ fn add_listener(settings: &mut BTreeMap<String, String>, listener: &Listener) {
     set("sasl.oauthbearer.expected.issuer", &oauth.issuer);
     set("sasl.oauthbearer.expected.audience", &oauth.audience);
     set("sasl.oauthbearer.sub.claim.name", oauth.user_claim.as_deref().unwrap_or("sub"));
-    set(
-        "sasl.jaas.config",
-        &format!("{OAUTH_MODULE} required {TRUSTSTORE}=\"{}\";", path(&issuer_file(listener))),
-    );
+    if oauth.ca_secret_name.is_some() {
+        let trusted = path(&issuer_file(listener));
+        set("sasl.jaas.config", &format!("{OAUTH_MODULE} required {TRUSTSTORE}=\"{trusted}\";"));
+    }
 }
 
 /// A `broker.yaml` for a running broker to check, which may not have the files yet. A throwaway certificate replaces all of them.

@@ -83,7 +83,7 @@ pub struct Authentication {
 impl Authentication {
     /// The Secret with the certificate authorities of the clients' certificates, or of the issuer of their tokens.
     pub fn issuer_secret(&self) -> Option<&String> {
-        self.ca_secret_name.as_ref().or(self.oauth.as_ref().map(|oauth| &oauth.ca_secret_name))
+        self.ca_secret_name.as_ref().or(self.oauth.as_ref().and_then(|oauth| oauth.ca_secret_name.as_ref()))
     }
 }
 
@@ -123,10 +123,10 @@ pub struct OAuth {
     /// The URL of the issuer's JSON Web Key Set.
     #[schemars(length(max = 1024), regex(pattern = "^https://[^@ ]+$"))]
     pub jwks_url: String,
-    /// A Secret whose `ca.crt` is trusted for `jwksUrl`. It is required even for a public certificate authority: those in
-    /// the broker's image are not used for `jwksUrl`.
+    /// A Secret whose `ca.crt` is trusted for `jwksUrl`. Default: the public certificate authorities in the broker's image.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 253), regex(pattern = "^[a-z0-9][-a-z0-9.]*$"))]
-    pub ca_secret_name: String,
+    pub ca_secret_name: Option<String>,
     /// The claim with the user's name. Default: `sub`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 256))]

@@ -31,8 +31,8 @@ pub use describe::{
 };
 pub use resolve::{
     DEFAULT_FACTOR, MIN_IN_SYNC, Resolver, StoredCompression, ThrottledPartitions, TimestampType,
-    TopicConfig, UNCLEAN_ELECTION, broker_value, broker_values, leader_racks, min_in_sync,
-    overruled_settings, topic_fallbacks,
+    TopicConfig, UNCLEAN_ELECTION, broker_value, broker_values, ignored_min_in_sync, leader_racks,
+    min_in_sync, overruled_settings, topic_fallbacks,
 };
 pub use table::{
     BROKER_SETTINGS, BrokerSetting, Check, DELETION_PROTECTION, TOPIC_SETTINGS, TopicSetting, Update,

@@ -191,24 +191,38 @@ pub fn broker_values<'a>(
 
 /// A warning for each setting in the configuration of the broker that holds the image whose value is not the one in effect.
 pub fn overruled_settings(image: &MetadataImage) -> Vec<String> {
-    let warning = |(name, configured): (&String, &String)| {
-        let (value, source) = broker_value(image, broker_setting(name)?);
-        let (scope, flag) = match source {
-            ConfigSource::DynamicBroker => ("this broker", format!("--broker {}", image.local().broker_id)),
-            ConfigSource::Default if name == MIN_IN_SYNC => {
-                ("the cluster by default", "--cluster".to_string())
-            }
-            ConfigSource::DynamicDefaultBroker => ("the cluster", "--cluster".to_string()),
-            _ => return None,
-        };
-        (value != configured).then(|| {
-            format!(
-                "{name}={configured} in the configuration has no effect, because {value} is set for {scope}. To use \
-                 it, run `chronik configs alter {flag} --config {name}={configured}`"
-            )
-        })
+    image
+        .local()
+        .settings
+        .iter()
+        .filter_map(|(name, configured)| overruled(image, name, configured))
+        .collect()
+}
+
+/// Says so if the configuration asks for more in-sync replicas than the cluster requires, although nobody has lowered that number.
+pub fn ignored_min_in_sync(image: &MetadataImage) -> Option<String> {
+    let configured = image.local().settings.get(MIN_IN_SYNC)?;
+    let (value, source) = broker_value(image, broker_setting(MIN_IN_SYNC)?);
+    // The default rises as the expected brokers join.
+    let expected = default_min_in_sync(image.expected_brokers.map_or(0, usize::from));
+    let is_stricter = configured.parse::<usize>().ok()? > expected.max(value.parse().ok()?);
+    overruled(image, MIN_IN_SYNC, configured).filter(|_| is_stricter && source == ConfigSource::Default)
+}
+
+fn overruled(image: &MetadataImage, name: &str, configured: &str) -> Option<String> {
+    let (value, source) = broker_value(image, broker_setting(name)?);
+    let (scope, flag) = match source {
+        ConfigSource::DynamicBroker => ("this broker", format!("--broker {}", image.local().broker_id)),
+        ConfigSource::Default if name == MIN_IN_SYNC => ("the cluster by default", "--cluster".to_string()),
+        ConfigSource::DynamicDefaultBroker => ("the cluster", "--cluster".to_string()),
+        _ => return None,
     };
-    image.local().settings.iter().filter_map(warning).collect()
+    (value != configured).then(|| {
+        format!(
+            "{name}={configured} in the configuration has no effect, because {value} is set for {scope}. To use \
+             it, run `chronik configs alter {flag} --config {name}={configured}`"
+        )
+    })
 }
 
 /// The default of a setting. With safe defaults, the replication factor and `min.insync.replicas` depend on the number

@@ -87,7 +87,9 @@ impl Tiering {
 
 /// Whether a cluster-wide setting decides how long records are kept.
 pub fn decides_retention(name: &str) -> bool {
-    ["retention", "compaction.lag", "cleanup.policy"].iter().any(|part| name.contains(part))
+    ["retention", "compaction.lag", "cleanup.policy", "tier.grace.period"]
+        .iter()
+        .any(|part| name.contains(part))
 }
 
 /// Whether the broker that holds this image has a store.

@@ -47,7 +47,7 @@ type Records = BTreeMap<i64, RecordId>;
 
 pub async fn copy_and_promote(run: &Run) {
     let mut source = Writer::new(run.mix.has(Feature::ShareGroup));
-    let (mut route, admin) = (Route::new(run), LinkAdmin(Operator::new(run)));
+    let (mut route, admin) = (Route::new(run), LinkAdmin(Operator::new(run), false.into()));
     route.fetch_wait_ms = 1000;
     source.create_topic(run.mix.has(Feature::Compaction)).await;
     for _ in 0..number(0..=10) {
@@ -104,7 +104,7 @@ pub async fn copy_and_promote(run: &Run) {
             }
             run.cluster.wait_until_well().await;
             let (_, again) = read(&mut route, topic_id, true, 0..last + 1).await;
-            if deleted.iter().any(|offset| again.contains_key(offset)) {
+            if deleted.iter().any(|offset| again.contains_key(offset)) && !admin.1.get() {
                 admin.expect_alert("chronik_link_warnings", &["it may have keys"]).await;
             }
         }
@@ -148,7 +148,7 @@ async fn check_queue(run: &Run, source: &Writer, end: i64, is_forced: bool) {
 
 /// Copies the promoted topic, which ends at `end`, back to its source.
 async fn turn_round(run: &Run, source: &mut Writer, (route, topic_id): (&mut Route, Uuid), end: i64) {
-    let mut admin = LinkAdmin(Operator::new(run));
+    let mut admin = LinkAdmin(Operator::new(run), false.into());
     admin.0.hosts = source::HOST..=source::HOST;
     source.abort().await;
     source.session.retry(async |client| client.delete_topic(TOPIC).await).await;

@@ -17,6 +17,8 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use check::{Checked, check_batch, check_transactional_id, writable_topic};
 use chronik_base_clock::steady_ms;
+use chronik_base_protocol::ids::TopicIdPartition;
+use chronik_base_threads::lock;
 use chronik_store_disk::handle::{Acks, Produced};
 use chronik_store_disk::metrics::ProfileMetrics;
 use chronik_store_disk::partition::{Accepted, Acknowledge};
@@ -39,6 +41,8 @@ type Outcome = Result<Accepted, Rejection>;
 struct Appended {
     /// One for each batch, in order.
     outcomes: SmallVec<Outcome, 1>,
+    /// The partitions whose batches are not durable yet, although the response does not wait for them.
+    unawaited: Vec<TopicIdPartition>,
     /// The metrics of the last batch's WAL profile.
     profile: Option<Arc<ProfileMetrics>>,
     /// How long they have waited for room in the queues, if at all.
@@ -67,6 +71,9 @@ pub async fn serve(request: Request) -> Result<Reply, Close> {
 
     let append_end = Instant::now();
     appended.count(&request, decoded - request.received, append_end - append_start);
+    if !appended.unawaited.is_empty() {
+        lock(&request.conn.unawaited).extend(appended.unawaited.drain(..));
+    }
     if parsed.acks == 0 {
         return match appended.rejections().next() {
             // The client expects no response. As in Kafka, closing the connection is the only way to report an error.
@@ -123,6 +130,13 @@ async fn append_all(request: &ParsedRequest<'_>, verifications: &Verifications, 
                         partition.produce(&summary, body, acks, request.now_ms).finish().await;
                     let outcome =
                         result.map_err(|e| Rejection::of_log(&*partition, e.response_error(), e.to_string()));
+                    if let (Ok(Accepted { acknowledge: Acknowledge::Now, queued: true, .. }), Ok(topic)) =
+                        (&outcome, &topic)
+                    {
+                        appended
+                            .unawaited
+                            .push(TopicIdPartition { topic_id: topic.id, partition: batch.partition });
+                    }
                     appended.outcomes.push(outcome);
                     appended.profile = Some(metrics);
                     if let Some(waited) = waited {

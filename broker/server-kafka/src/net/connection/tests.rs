@@ -124,6 +124,46 @@ fn responses_are_in_the_order_of_the_requests() {
 }
 
 #[test]
+fn a_read_waits_for_earlier_produce_requests() {
+    use kafka_protocol::messages::ListOffsetsRequest;
+    with_broker(async |fixture, produce, commit| {
+        let requests = |api: ApiKey| fixture.broker.metrics.api(api as i16).unwrap().requests.get();
+        let mut client = Client::connect(fixture).await;
+        client.send(9, produce).await;
+        client.send(7, &ListOffsetsRequest::default()).await;
+        // The response on a later connection shows that the broker has had the time to read both.
+        let mut other = Client::connect(fixture).await;
+        other.send(3, &ApiVersionsRequest::default()).await;
+        assert_eq!(other.answered().await, Some(0));
+        assert_eq!((requests(ApiKey::Produce), requests(ApiKey::ListOffsets)), (1, 0));
+
+        commit();
+        assert_eq!((client.answered().await, client.answered().await), (Some(0), Some(1)));
+    });
+}
+
+#[test]
+fn a_read_does_not_wait_for_an_earlier_fetch() {
+    use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
+    use kafka_protocol::messages::{FetchRequest, ListOffsetsRequest};
+    with_broker(async |fixture, produce, commit| {
+        let topic = FetchTopic::default().with_topic(produce.topic_data[0].name.clone());
+        let fetch = FetchRequest::default().with_max_wait_ms(i32::MAX).with_min_bytes(10_000);
+        let fetch = fetch.with_topics(vec![topic.with_partitions(vec![FetchPartition::default()])]);
+        let mut client = Client::connect(fixture).await;
+        client.send(12, &fetch).await;
+        client.send(9, produce).await;
+        client.send(7, &ListOffsetsRequest::default()).await;
+
+        let requests = |api: ApiKey| fixture.broker.metrics.api(api as i16).unwrap().requests.get();
+        until(|| requests(ApiKey::Produce) == 1).await;
+        commit();
+        until(|| requests(ApiKey::ListOffsets) == 1).await;
+        assert_eq!(fixture.broker.metrics.network.bytes_sent.get(), 0);
+    });
+}
+
+#[test]
 fn an_invalid_request_ends_the_connection_after_the_responses_to_others() {
     with_broker(async |fixture, produce, commit| {
         let mut client = Client::connect(fixture).await;

@@ -110,7 +110,7 @@ impl Appender<'_> {
     }
 
     /// The result resolves when the records below `end` can be read. `None` if they already can.
-    fn until_durable(self, end: Offset) -> Result<Option<Confirmation>, Refused> {
+    pub fn until_durable(self, end: Offset) -> Result<Option<Confirmation>, Refused> {
         let mut state = self.partition.state();
         check_writable(&state)?;
         state.log.leading().filter(|_| end <= state.log.log_end()).ok_or(AppendError::NotLeader)?;

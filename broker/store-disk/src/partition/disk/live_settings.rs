@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use chronik_logic_data::feature_level::DIVIDED_RUNS_LEVEL;
 use chronik_logic_data::flow::bypass::BypassMode;
 use chronik_logic_data::metadata::MetadataImage;
 use chronik_logic_data::metadata::config::{ConfigSource, settings};
@@ -20,6 +21,8 @@ pub struct LiveSettings {
     pub bypass: BypassMode,
     /// `None` if it is not set, and follows the disk.
     pub bypass_bytes_min: Option<u64>,
+    /// See [`DIVIDED_RUNS_LEVEL`].
+    pub divides_runs: bool,
     pub has_had_link: bool,
     pub spared_records: Option<SparedRecords>,
 }
@@ -34,6 +37,7 @@ impl LiveSettings {
     pub fn of(image: &MetadataImage) -> LiveSettings {
         let (bypass_bytes, bypass_bytes_source) = settings::WAL_BYPASS_BYTES.get_from(image, |_| true);
         LiveSettings {
+            divides_runs: image.feature_level() >= DIVIDED_RUNS_LEVEL,
             has_had_link: image.next_producer_id() >= chronik_logic_data::log::LINKED_PRODUCER_IDS,
             spared_records: image.tier().spared_records(),
             bypass: settings::WAL_BYPASS.get(image),

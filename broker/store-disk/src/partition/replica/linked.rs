@@ -21,6 +21,7 @@ const ENTRY_BYTES: usize = 1 << 20;
 pub struct CopiedLog {
     /// The first offset, which may be in the tier.
     pub start: Offset,
+    pub last_stable: Offset,
     pub high_watermark: Offset,
     pub end: Offset,
 }
@@ -38,6 +39,7 @@ impl<'a> Linked<'a> {
         let log = &state.log;
         (state.closed().is_none() && log.is_copying_in(epoch)).then(|| CopiedLog {
             start: log.first_offset(),
+            last_stable: log.last_stable_offset(),
             high_watermark: log.high_watermark(),
             end: log.log_end(),
         })

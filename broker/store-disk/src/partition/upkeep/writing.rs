@@ -110,7 +110,14 @@ impl<'a> SegmentWriting<'a> {
 
     /// The batches do not count before [`Self::sync_segments`].
     pub fn append_chunk(self, chunk: &Chunk<'_>, limits: &Limits) -> io::Result<()> {
-        self.partition.on_disk().segments.append(chunk, limits)
+        // A run that bypasses the log may wait for this, and many flushes in a row are no stalled disk.
+        let progressed = || self.partition.disk.bypass_threads.progress.note_step();
+        self.partition.on_disk().segments.append_reporting(chunk, limits, progressed)
+    }
+
+    /// Whether no new segment would begin between the batches of the chunk.
+    pub fn takes_in_one_file(self, chunk: &Chunk<'_>, limits: &Limits) -> bool {
+        self.partition.on_disk().segments.takes_in_one_file(chunk, limits)
     }
 
     /// Writes and flushes the batches that the calling thread has appended to the segments. Reads continue meanwhile.

@@ -10,7 +10,7 @@ use super::*;
 use crate::segments::tests::{batch, read};
 use crate::segments::{Chunk, Limits, Segments, is_padding};
 
-const LIMITS: Limits = Limits { bytes: 60_000, age_ms: i64::MAX };
+const LIMITS: Limits = Limits { bytes: 60_000, age_ms: i64::MAX, divides_chunks: true };
 
 #[derive(Clone, Debug)]
 enum Step {

@@ -41,6 +41,7 @@ impl SegmentWriter {
     /// Closes old segments, and deletes records that exceed the retention time or size.
     pub(crate) fn apply_retention(&self) {
         let now = self.disk.now();
+        let retention_ms = self.disk.system_clock.retention_ms_at(&now);
         let mut deleted = Expired::new("retention deletes old records");
         for partition in self.partitions.load().values() {
             let config = partition.settings().topic.clone();
@@ -50,7 +51,7 @@ impl SegmentWriter {
             if !config.cleanup.delete || partition.status().is_follower() {
                 continue;
             }
-            if let Some(to) = partition.retention().apply_retention(now.confirmed_ms()) {
+            if let Some(to) = partition.retention().apply_retention(retention_ms) {
                 deleted.add(format_args!("{} before offset {to}", partition.name()));
             }
         }

@@ -33,7 +33,8 @@ pub struct SegmentWrite<'a> {
 impl<'a> SegmentWrite<'a> {
     /// The caller must hold the partition's [lock for appends](crate::partition::upkeep::SegmentWriting::lock_appends) until the write has ended.
     pub fn begin(partition: &'a Arc<Partition>) -> SegmentWrite<'a> {
-        let limits = Limits::of(&partition.settings().topic);
+        let divides_chunks = partition.disk.live.load().divides_runs;
+        let limits = Limits { divides_chunks, ..Limits::of(&partition.settings().topic) };
         let (producers, next) = partition.producer_states().segment_producers_and_end();
         let synced_end = partition.segment_writing().synced_end();
 
@@ -124,6 +125,12 @@ impl<'a> SegmentWrite<'a> {
 
         self.partition.segment_writing().sync_segments(producers.with_limit(self.producers_max))?;
         self.partition.segment_writing().in_segments(end).map_err(io::Error::other)
+    }
+
+    /// Whether a run with these offsets can bypass the write-ahead log next. Its item can only point into one file.
+    pub fn can_finish_with(&self, Range { start: first, end: next }: Range<Offset>, bytes: &Bytes) -> bool {
+        let chunk = Chunk { pieces: std::slice::from_ref(bytes), first, next, now_ms: 0 };
+        self.partition.segment_writing().takes_in_one_file(&chunk, &self.limits)
     }
 
     /// Appends a run with these offsets that bypasses the write-ahead log, after all earlier records, and syncs the segments.

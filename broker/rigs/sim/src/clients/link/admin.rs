@@ -12,7 +12,8 @@ use crate::run::PATIENCE;
 
 const LINK: &str = "links/simulated";
 
-pub struct LinkAdmin<'a>(pub Operator<'a>);
+/// The second field says whether a warning about deleted keys was dismissed for a promotion.
+pub struct LinkAdmin<'a>(pub Operator<'a>, pub std::cell::Cell<bool>);
 
 impl LinkAdmin<'_> {
     /// Returns whether the action was accepted. Otherwise it may still arrive.
@@ -52,6 +53,10 @@ impl LinkAdmin<'_> {
             tracing::debug!("the link is {:?}: {:?}", status.state, status.waiting_for);
             if status.state == State::Promoted {
                 return true;
+            }
+            if status.waiting_for.iter().any(|why| why.contains("chronik link dismiss")) {
+                self.1.update(|known| known || status.waiting_for.concat().contains("it may have keys"));
+                self.attempt("dismiss").await;
             }
             pause(200..=1000).await;
         }

@@ -8,6 +8,7 @@ use chronik_base_protocol::record_batch::{Batches, Crc};
 use chronik_base_threads::BoxFuture;
 use chronik_logic_data::log::FirstBatch;
 use chronik_logic_data::metadata::{MetadataImage, TopicImage};
+use chronik_node_config::Config;
 use chronik_store_disk::handle::PartitionHandle;
 use chronik_store_disk::handle::led::LocalReplica;
 use chronik_store_disk::partition::{ReadBytes, ReadError};
@@ -183,6 +184,9 @@ pub fn inspect(
     }
 
     let end = if reader.read_committed { offsets.last_stable } else { offsets.high_watermark };
+    if wanted.offset >= end && !replica.is_leader && is_cut_off(broker, image, replica.id) {
+        return Err(ResponseError::NotLeaderOrFollower);
+    }
     let backlog = (wanted.offset < end && !reader.throttled).then_some(Backlog {
         id: replica.id,
         log,
@@ -191,6 +195,17 @@ pub fn inspect(
         read_committed: reader.read_committed,
     });
     Ok((PartitionResult { response, source, download: None }, backlog))
+}
+
+/// Whether this follower may lack records for long. A consumer that has read all it has must then return to the leader. A broker
+/// that is cut off from the others does not learn that it has left the ISR.
+fn is_cut_off(broker: &Broker, image: &MetadataImage, id: TopicIdPartition) -> bool {
+    let Config { broker_id, replica_lag_max_ms, .. } = broker.config;
+    let partition = image.topic_by_id(id.topic_id).and_then(|topic| topic.partition(id.partition));
+    partition.is_some_and(|partition| {
+        !partition.isr.contains(&broker_id)
+            || broker.logs.leader_silence_ms(partition.leader) > replica_lag_max_ms
+    })
 }
 
 /// This broker's replica of the partition, if the client may read from it. The checks are in Kafka's order.
