@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use chronik_base_protocol::ids::{BrokerId, LeaderEpoch, TopicIdPartition};
+use chronik_base_protocol::ids::{BrokerId, LeaderEpoch, Offset, TopicIdPartition};
 use chronik_cluster_peer::{PeerRequest, PeerResponse};
 use chronik_logic_controller::{
     BrokerAnswer, BrokerRequest, Comparison, LogReport, Longest, awaited_replicas, is_active, longest_log,
@@ -35,8 +35,8 @@ type Waiting<'a> = (TopicIdPartition, &'a PartitionImage);
 struct Waits {
     /// When each partition first had enough reports for an election, in its leader epoch.
     began: BTreeMap<(TopicIdPartition, LeaderEpoch), Instant>,
-    /// The damaged replicas from which this broker has tried to copy, in each of these waits.
-    copied: BTreeSet<(TopicIdPartition, LeaderEpoch, BrokerId)>,
+    /// The damaged replicas from which this broker has tried to copy in each of these waits, with the end of its log then.
+    copied: BTreeSet<(TopicIdPartition, LeaderEpoch, BrokerId, Offset)>,
     /// The brokers that the log has named as awaited.
     logged: BTreeSet<BrokerId>,
 }
@@ -55,19 +55,20 @@ impl Waits {
             && awaited_replicas(image, partition, &[]).iter().any(|id| !is_active(image, *id))
     }
 
-    /// A damaged log that continues the `longest` intact one, unless this function has returned it before.
+    /// A damaged log that continues the `longest` intact one, unless this function has returned it for the same end before.
+    /// Damaged logs may lack different records, so one can continue where another has stopped.
     fn next_continuation(
         &mut self,
-        (id, partition): Waiting<'_>,
+        (id, leader_epoch): (TopicIdPartition, LeaderEpoch),
         longest: BrokerId,
         reports: &[LogReport],
     ) -> Option<Continuation> {
-        let leader_epoch = partition.leader_epoch;
         let intact = reports.iter().find(|report| report.broker_id == longest && !report.is_damaged)?;
-        let is_untried = |report: &&LogReport| !self.copied.contains(&(id, leader_epoch, report.broker_id));
+        let attempt = |report: &LogReport| (id, leader_epoch, report.broker_id, intact.end);
+        let is_untried = |report: &&LogReport| !self.copied.contains(&attempt(report));
         let source =
             reports.iter().filter(is_untried).find(|report| report.is_damaged && report.continues(intact))?;
-        self.copied.insert((id, leader_epoch, source.broker_id));
+        self.copied.insert(attempt(source));
         Some(Continuation { partition: id, leader_epoch, from: intact.end, source: source.clone() })
     }
 
@@ -221,7 +222,7 @@ impl Replication {
                 continue;
             }
 
-            if let Some(continuation) = waits.next_continuation(waiting, broker_id, &reports) {
+            if let Some(continuation) = waits.next_continuation((id, leader_epoch), broker_id, &reports) {
                 continuations.push(continuation);
             } else if let Some((log_start, log)) = must_start_at.zip(self.logs.get(id)) {
                 // This log has missed a deletion of records, and applies it before the next attempt.
@@ -261,5 +262,42 @@ impl Replication {
                 listed(absent)
             );
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use chronik_base_protocol::ids::{BrokerEpoch, TopicId, Uuid};
+    use chronik_logic_data::log::EpochStart;
+
+    use super::*;
+
+    #[test]
+    fn a_damaged_log_is_asked_again_after_another_has_filled_its_gap() {
+        let report = |broker: i32, end: Offset| LogReport {
+            broker_id: BrokerId(broker),
+            broker_epoch: BrokerEpoch(0),
+            log_start: 0,
+            end,
+            epochs: vec![EpochStart { epoch: LeaderEpoch(0), start_offset: 0 }],
+            committed: 0,
+            is_damaged: broker != 1,
+        };
+        let partition = (TopicIdPartition { topic_id: TopicId(Uuid::nil()), partition: 0 }, LeaderEpoch(1));
+        let mut waits = Waits::default();
+        let next_source = |end| {
+            let reports = [report(1, end), report(2, 28), report(3, 28)];
+            waits.next_continuation(partition, BrokerId(1), &reports).map(|next| next.source.broker_id.0)
+        };
+
+        // Broker 2 has lost offset 4, and broker 3 offset 7.
+        assert_eq!([2, 4, 4, 7, 28].map(next_source), [Some(2), Some(2), Some(3), Some(2), None]);
+        // Where both have lost a record, the copying ends.
+        let mut waits = Waits::default();
+        let reports = [report(1, 4), report(2, 28), report(3, 28)];
+        assert_eq!(
+            std::iter::from_fn(|| waits.next_continuation(partition, BrokerId(1), &reports)).count(),
+            2
+        );
     }
 }
