@@ -166,7 +166,7 @@ async fn slow_senders_leave_memory_for_a_fast_one() {
     fast.send(9, &request).await;
     assert_eq!((fast.answered().await, waits.get()), (Some(0), SLOW_CLIENTS as u64 - 4));
 
-    let finish = async |(mut client, frame): (Client, Vec<u8>)| {
+    let finish = |(mut client, frame): (Client, Vec<u8>)| async move {
         client.stream.write_all(&frame[70_000..]).await.unwrap();
         assert_eq!(client.answered().await, Some(0));
     };
