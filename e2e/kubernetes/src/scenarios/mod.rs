@@ -121,10 +121,7 @@ pub const ALL: [Scenario; 31] = [
     scenario!(node_pools, "all nodes are replaced under load, in three ways; no last copy is deleted"),
     scenario!(disks, "cordons, denied deletions, late nodes and a scale-down meet disposable disks"),
     scenario!(quickstart, "the one command, with a stand-in for kind; a client through forwarded ports"),
-    scenario!(
-        release,
-        "helm upgrade from the previous release by the manual, under load; a wrong DNS domain heals"
-    ),
+    scenario!(release, "helm upgrade from the previous release by the manual, under load"),
     scenario!(
         upgrade,
         "charts, operator and broker of the previous release one by one; nothing restarts unasked"

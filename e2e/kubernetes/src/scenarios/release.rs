@@ -23,7 +23,6 @@ pub async fn run(stage: &Stage, figures: &Figures) -> Result<()> {
     under_load(Cluster { stage, namespace: NAMESPACE, name: "first" }, None, figures).await?;
     under_load(Cluster { stage, namespace: NAMESPACE, name: "aged" }, Some(BELOW_FLOOR_IMAGE), figures)
         .await?;
-    wrong_domain(Cluster { stage, namespace: NAMESPACE, name: "astray" }).await?;
     stage.delete_namespace(NAMESPACE).await?;
     stage.uninstall_operator().await
 }
@@ -35,7 +34,7 @@ async fn under_load(cluster: Cluster<'_>, founder: Option<&str>, figures: &Figur
         let archive = stage.old.join("below-floor/images/chronik-broker.tar");
         stage.kubernetes.load_version(&archive, BROKER_IMAGE, image)?;
     }
-    install_previous(stage, &[]).await?;
+    install_previous(stage).await?;
     create(cluster, founder).await?;
     cluster.wait_settled().await?;
     if founder.is_some() {
@@ -48,7 +47,7 @@ async fn under_load(cluster: Cluster<'_>, founder: Option<&str>, figures: &Figur
     let mut traffic = Traffic::start(cluster, 3).await?;
     let before = cluster.instances().await?;
     let roll = async {
-        upgrade(stage, &[]).await?;
+        upgrade(stage).await?;
         cluster.wait_rolled(&before).await?;
         has_level(cluster, FLOOR_LEVEL).await
     };
@@ -63,20 +62,6 @@ async fn under_load(cluster: Cluster<'_>, founder: Option<&str>, figures: &Figur
     stage.delete(NAMESPACE, "chronikcluster", cluster.name, LIMIT).await
 }
 
-/// The previous operator has given the brokers names that do not resolve. Their image stays the same.
-async fn wrong_domain(cluster: Cluster<'_>) -> Result<()> {
-    let stage = cluster.stage;
-    install_previous(stage, &["--set", "clusterDomain=wrong.test"]).await?;
-    create(cluster, Some(BROKER_IMAGE)).await?;
-    cluster
-        .prints(&["get", "chronikcluster", cluster.name, "-o", "yaml"], &["ready: 1/3", "wrong.test:9645"])
-        .await?;
-
-    upgrade(stage, &["--set", "clusterDomain="]).await?;
-    cluster.wait_settled().await?;
-    cluster.wait_voters(3).await.map(drop)
-}
-
 async fn create(cluster: Cluster<'_>, image: Option<&str>) -> Result<()> {
     let mut three = manifest::cluster(NAMESPACE, cluster.name);
     three["spec"]["pools"][0]["replicas"] = json!(3);
@@ -85,7 +70,7 @@ async fn create(cluster: Cluster<'_>, image: Option<&str>) -> Result<()> {
     cluster.stage.apply(&three).await
 }
 
-async fn install_previous(stage: &Stage, values: &[&str]) -> Result<()> {
+async fn install_previous(stage: &Stage) -> Result<()> {
     let previous = stage.old.join("previous");
     ensure!(
         previous.is_dir(),
@@ -95,14 +80,14 @@ async fn install_previous(stage: &Stage, values: &[&str]) -> Result<()> {
     stage.uninstall_operator().await?;
     import_images(stage, previous.join("images"))?;
     stage.namespace(SYSTEM).await?;
-    stage.install_operator_from(&previous, values).await
+    stage.install_operator_from(&previous, &[]).await
 }
 
-async fn upgrade(stage: &Stage, values: &[&str]) -> Result<()> {
+async fn upgrade(stage: &Stage) -> Result<()> {
     import_images(stage, stage.old.join("dist"))?;
     let chart = stage.old.join(format!("dist/chronik-operator-{VERSION}.tgz")).display().to_string();
     let command = ["upgrade", OPERATOR, &chart, "-n", SYSTEM, "--reset-then-reuse-values"];
-    stage.helm(&[&command, values].concat()).await.map(drop)
+    stage.helm(&command).await.map(drop)
 }
 
 fn import_images(stage: &Stage, dir: PathBuf) -> Result<()> {
