@@ -423,11 +423,17 @@ pub struct FakeLogs(
     /// Real ones, to which clients can produce.
     Mutex<HashMap<TopicIdPartition, Arc<Partition>>>,
     Arc<SystemClock>,
+    /// For how long no leader has answered, in milliseconds.
+    pub std::sync::atomic::AtomicI64,
 );
 
 impl Logs for FakeLogs {
     fn clock(&self) -> &Arc<SystemClock> {
         &self.2
+    }
+
+    fn leader_silence_ms(&self, _: BrokerId) -> i64 {
+        self.3.load(std::sync::atomic::Ordering::Relaxed)
     }
 
     fn partition(&self, id: TopicIdPartition) -> Option<Arc<dyn PartitionHandle>> {

@@ -338,6 +338,21 @@ async fn diverging_logs_get_the_diverging_epoch() {
 }
 
 #[tokio::test]
+async fn a_follower_that_is_cut_off_sends_consumers_back_to_the_leader() {
+    let fixture = filled(1).await;
+    fixture.register_broker(2, false).await;
+    fixture.lead_with("a", 0, &[2, 1]).await;
+    let errors = async || {
+        [one(&fixture, 12, part(0, 20)).await.error_code, one(&fixture, 12, part(0, 30)).await.error_code]
+    };
+    assert_eq!(errors().await, [0, 0]);
+
+    // It still serves the records that it has.
+    fixture.logs.3.store(fixture.broker.config.replica_lag_max_ms + 1, Ordering::Relaxed);
+    assert_eq!(errors().await, [0, ResponseError::NotLeaderOrFollower.code()]);
+}
+
+#[tokio::test]
 async fn other_brokers_are_not_replicas() {
     let fixture = filled(1).await;
     for (version, epoch, code) in [
