@@ -80,8 +80,8 @@ spec:
                   x-kubernetes-preserve-unknown-fields: true
                 description: |-
                   Kafka topic settings: strings, numbers, booleans or lists. The list is complete: settings of the topic that are not
-                  listed here are reset to their defaults, except for replication throttles. If `config` is not set, the operator does
-                  not manage the topic's settings.
+                  listed here are reset to their defaults, except for replication throttles and the settings that decide retention.
+                  If `config` is not set, the operator does not manage the topic's settings.
                 maxProperties: 64
                 nullable: true
                 type: object

@@ -91,8 +91,8 @@ pub struct ChronikTopicSpec {
     #[schemars(length(max = 16), inner(length(max = 63), regex(pattern = "^[-A-Za-z0-9_.]+$")))]
     pub leader_racks: Option<Vec<String>>,
     /// Kafka topic settings: strings, numbers, booleans or lists. The list is complete: settings of the topic that are not
-    /// listed here are reset to their defaults, except for replication throttles. If `config` is not set, the operator does
-    /// not manage the topic's settings.
+    /// listed here are reset to their defaults, except for replication throttles and the settings that decide retention.
+    /// If `config` is not set, the operator does not manage the topic's settings.
     #[serde(default, deserialize_with = "settings::read_optional", skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Option<settings::Schema>", extend("maxProperties" = 64))]
     pub config: Option<BTreeMap<String, String>>,

@@ -260,9 +260,21 @@ fn update_topic(
     } else if let Some(unknown) = unknown_leader_racks(object, cluster, topic) {
         unknown
     } else {
-        Verdict::new(Reason::Synced, format!("the topic {} matches the spec", topic_name(object)))
+        synced(object, topic)
     };
     Decision { actions, verdict, observed: Some(observed) }
+}
+
+fn synced(object: &ChronikTopic, topic: &Topic) -> Verdict {
+    let mut message = format!("the topic {} matches the spec", topic_name(object));
+    let kept = super::facts::kept_retention(object, topic);
+    if !kept.is_empty() {
+        message += &format!(
+            ", and keeps {}, which spec.config lacks. To change a retention setting, give it a value there",
+            kept.join(", ")
+        );
+    }
+    Verdict::new(Reason::Synced, message)
 }
 
 /// The actions that change these settings, and then the numbers of replicas and partitions.

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use chronik_logic_data::balance::LEADER_RACKS;
+use chronik_logic_data::metadata::config::tier::decides_retention;
 use chronik_logic_data::metadata::config::{DELETION_PROTECTION, MIN_IN_SYNC};
 use kube::ResourceExt;
 
@@ -101,7 +102,7 @@ impl std::fmt::Display for Difference {
 }
 
 /// The settings that differ, by name. Without `config`, only those that have a field are compared.
-/// Throttles are only compared if `config` has them.
+/// Throttles and the [retention settings](kept_retention) are only compared if `config` has them.
 pub fn differences(object: &ChronikTopic, topic: &Topic) -> Vec<Difference> {
     let own = topic.own_settings();
     let wanted = wanted_settings(object);
@@ -113,7 +114,8 @@ pub fn differences(object: &ChronikTopic, topic: &Topic) -> Vec<Difference> {
         DELETION_PROTECTION => {
             object.spec.deletion_protection.is_some_and(|wanted| wanted != is_protected(topic))
         }
-        _ => wanted.contains_key(name) || (object.spec.config.is_some() && !THROTTLES.contains(&name)),
+        _ if THROTTLES.contains(&name) || decides_retention(name) => wanted.contains_key(name),
+        _ => wanted.contains_key(name) || object.spec.config.is_some(),
     };
 
     let is_same = |name: &str| {
@@ -127,4 +129,15 @@ pub fn differences(object: &ChronikTopic, topic: &Topic) -> Vec<Difference> {
         wanted: wanted.get(name).cloned(),
     };
     names.into_iter().filter(differ).map(difference).collect()
+}
+
+/// The topic's retention settings that its `config` lacks, as `NAME=VALUE`. They are not reset, because the defaults could
+/// delete records.
+pub fn kept_retention(object: &ChronikTopic, topic: &Topic) -> Vec<String> {
+    let Some(config) = &object.spec.config else { return Vec::new() };
+    let kept = topic
+        .own_settings()
+        .into_iter()
+        .filter(|(name, _)| decides_retention(name) && !config.contains_key(name));
+    kept.map(|(name, value)| format!("{name}={value}")).collect()
 }

@@ -80,6 +80,19 @@ fn normalized_values_are_equal() {
 }
 
 #[test]
+fn retention_settings_are_changed_but_never_reset() {
+    let with = |config| managing(object(|spec| spec.config = Some(map(config))), "t-1");
+    let facts = facts_with(topic("t-1", 3, &[("cleanup.policy", "compact"), ("retention.ms", "-1")]));
+    let kept = decide(&with(&[]), &facts);
+    assert_eq!(kept.actions, []);
+    assert!(kept.verdict.message.contains("keeps cleanup.policy=compact, retention.ms=-1"), "{kept:?}");
+
+    let changed = actions(&with(&[("retention.ms", "5")]), &facts);
+    let [Action::Alter { changes, .. }] = &changed[..] else { panic!("{changed:?}") };
+    assert_eq!(changes, &[difference("retention.ms", Some("-1"), Some("5"))]);
+}
+
+#[test]
 fn a_list_with_spaces_settles() {
     let object = object(|spec| spec.config = Some(map(&[("cleanup.policy", "compact, delete")])));
     let facts = facts_with(topic("t-1", 3, &[("cleanup.policy", "compact,delete")]));
