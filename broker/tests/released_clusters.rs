@@ -19,7 +19,8 @@ use crate::common::cluster::{Cluster, eventually};
 use crate::logs::{produce, read};
 use crate::released::{archive_if_asked, archives, unpack, writing_program};
 
-const SETTINGS: &str = "offsets.topic.num.partitions: 3\noffsets.retention.minutes: 2147483647";
+/// A leadership that returned to a restarted broker would leave a record in doubt.
+const SETTINGS: &str = "offsets.topic.num.partitions: 3\noffsets.retention.minutes: 2147483647\nauto.leader.rebalance.enable: false";
 const BROKERS: [u16; 3] = [1, 2, 3];
 const TOPICS: [(&str, &str); 2] = [("safe", "false"), ("unclean", "true")];
 const RECORDS: u8 = 20;
