@@ -458,6 +458,7 @@ struct FakeState {
     aborted: Vec<AbortedTransaction>,
     producers: Vec<ActiveProducer>,
     broken: bool,
+    awaits_coordinators: bool,
     /// Whether the broker's own appends wait for [`FakePartition::flush`].
     held: bool,
     waiting: Vec<(Offset, Waiter)>,
@@ -479,6 +480,7 @@ impl Default for FakeState {
             aborted: Vec::new(),
             producers: Vec::new(),
             broken: false,
+            awaits_coordinators: false,
             held: false,
             waiting: Vec::new(),
             refusing: false,
@@ -582,6 +584,11 @@ impl FakePartition {
     /// As a log that has not taken the role that the metadata gives it.
     pub fn stop_leading(&self) {
         self.0.lock().unwrap().epoch = LeaderEpoch(-1);
+    }
+
+    /// As a log that was elected after a loss, and has yet to ask the transaction coordinators.
+    pub fn await_coordinators(&self) {
+        self.0.lock().unwrap().awaits_coordinators = true;
     }
 
     /// Makes all reads fail from now on.
@@ -701,6 +708,10 @@ impl PartitionHandle for FakePartition {
             leader_epoch: state.epoch,
             committed_bytes: state.committed_bytes,
         }
+    }
+
+    fn awaits_coordinators(&self) -> bool {
+        self.0.lock().unwrap().awaits_coordinators
     }
 
     fn is_whole(&self) -> bool {

@@ -258,6 +258,10 @@ impl Search<'_> {
         let led = broker.led_partition(topic, requested.partition_index)?;
         led.check_leader_epoch(requested.current_leader_epoch)?;
         let log = led.log()?;
+        // Tools take an answer to mean that the partition is served. Until then, a new transaction in it would be aborted.
+        if log.awaits_coordinators() {
+            return Err(ResponseError::NotLeaderOrFollower);
+        }
 
         let is_behind = lacks_records || (visible_end != VisibleEnd::LogEnd && is_behind(&*log));
         let found = find(log, timestamp, visible_end).await.map_err(|e| e.respond(led.id, None))?;
@@ -350,6 +354,14 @@ mod tests {
         log.append(10, 2000);
         log.commit(20);
         fixture
+    }
+
+    #[tokio::test]
+    async fn a_leader_that_waits_for_the_coordinators_gives_no_offsets() {
+        let fixture = filled().await;
+        fixture.log("a", 0).await_coordinators();
+        let (error, ..) = answer(&fixture, 7, &ask("a", 0, EARLIEST)).await;
+        assert_eq!(error, ResponseError::NotLeaderOrFollower.code());
     }
 
     #[tokio::test]
