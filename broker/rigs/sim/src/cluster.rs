@@ -120,7 +120,9 @@ pub struct Cluster {
     /// Whether logs and caches have the sizes of their settings.
     has_usual_sizes: bool,
     has_tiny_logs: bool,
-    has_limited_disks: bool,
+    /// Whether copying the floods to a replica may take minutes. On the slowest disk, that is so if they pass through a log that holds
+    /// only a few of their batches, or are copied again with each move.
+    copies_slowly: bool,
     /// If another cluster has had these machines before.
     restore_settings: RefCell<Vec<(&'static str, String)>>,
     /// Whether most disks were lost at once.
@@ -204,7 +206,8 @@ impl Cluster {
             racks,
             has_usual_sizes: false,
             has_tiny_logs: mix.has(Feature::TinyLogs),
-            has_limited_disks: mix.has(Feature::LimitedDisks),
+            copies_slowly: mix.has(Feature::LimitedDisks)
+                && (mix.has(Feature::TinyLogs) || mix.has(Feature::Moves)),
             restore_settings: RefCell::default(),
             had_disaster: Cell::new(false),
         };
@@ -374,9 +377,7 @@ impl Cluster {
 
     /// Waits until each broker says that all brokers are there, and all replicas in sync. Returns the metadata.
     pub async fn wait_until_well(&self) -> MetadataResponse {
-        // On the slowest disk, a replica needs minutes to copy the floods through a log that holds only a few of their batches.
-        let is_slow = self.has_tiny_logs && self.has_limited_disks;
-        let deadline = now() + if is_slow { 3 * PATIENCE } else { PATIENCE };
+        let deadline = now() + if self.copies_slowly { 3 * PATIENCE } else { PATIENCE };
         loop {
             match self.check_health().await {
                 Ok(metadata) => return metadata,
