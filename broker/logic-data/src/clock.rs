@@ -42,6 +42,9 @@ const SPANS_MAX: usize = 100;
 pub struct Span {
     pub from_ms: i64,
     pub to_ms: i64,
+    /// It is the last one that its process has stored, so the broker may have run on after it. Release 0.3.0 does not store this.
+    #[serde(default)]
+    pub ends_run: bool,
 }
 
 impl Span {
@@ -53,7 +56,7 @@ impl Span {
     fn joined(self, next: Span) -> Span {
         let len_ms = self.len_ms().saturating_add(next.len_ms());
         let to_ms = self.from_ms.saturating_add(len_ms).min(next.to_ms);
-        Span { from_ms: to_ms.saturating_sub(len_ms), to_ms }
+        Span { from_ms: to_ms.saturating_sub(len_ms), to_ms, ends_run: next.ends_run }
     }
 }
 
@@ -101,7 +104,11 @@ impl Clock {
             // It may have stepped right after the last call, and times were stored since.
             let unseen_ms = steady_ms - self.seen_steady_ms;
             let mut spans = self.earlier.to_vec();
-            spans.push(Span { from_ms: self.from_ms, to_ms: expected_ms.saturating_sub(unseen_ms) });
+            spans.push(Span {
+                from_ms: self.from_ms,
+                to_ms: expected_ms.saturating_sub(unseen_ms),
+                ends_run: false,
+            });
             self.store(spans);
             self.from_ms = clock_ms.saturating_sub(unseen_ms);
             self.from_steady_ms = self.seen_steady_ms;
@@ -127,7 +134,7 @@ pub struct Now {
 /// For tests: a clock that has never stepped.
 impl From<i64> for Now {
     fn from(ms: i64) -> Now {
-        let always = Span { from_ms: i64::MIN / 2, to_ms: ms };
+        let always = Span { from_ms: i64::MIN / 2, to_ms: ms, ends_run: false };
         Now { clock_ms: ms, steady_ms: ms, from_ms: ms, earlier: Arc::new([always]) }
     }
 }
@@ -143,7 +150,7 @@ impl Now {
     /// The current span, up to now.
     pub fn span(&self) -> Span {
         // The clock may be behind by less than a step.
-        Span { from_ms: self.from_ms.min(self.clock_ms), to_ms: self.clock_ms }
+        Span { from_ms: self.from_ms.min(self.clock_ms), to_ms: self.clock_ms, ends_run: true }
     }
 
     fn newest_first(&self) -> impl Iterator<Item = Span> {
@@ -158,15 +165,18 @@ impl Now {
         simulated_bug!(ClockBelieved => return self.clock_ms.saturating_sub(stored_ms));
         let mut later_ms: i64 = 0;
         let mut before_a_kill = None;
+        let mut after_a_run = None;
         let mut between_spans = None;
         for (n, span) in self.newest_first().enumerate() {
             if (span.from_ms..=span.to_ms).contains(&stored_ms) {
-                return later_ms.saturating_add(span.to_ms.saturating_sub(stored_ms));
+                // A later run may have shown this time again, after it had last stored its span.
+                return after_a_run.unwrap_or(later_ms.saturating_add(span.to_ms.saturating_sub(stored_ms)));
             }
             if n > 0 && span.to_ms < stored_ms {
                 between_spans = between_spans.or(Some(later_ms));
                 if stored_ms.saturating_sub(span.to_ms) <= UNSTORED_MS {
                     before_a_kill = before_a_kill.or(Some(later_ms));
+                    after_a_run = after_a_run.or(span.ends_run.then_some(later_ms));
                 }
             }
             later_ms = later_ms.saturating_add(span.len_ms());
@@ -221,6 +231,17 @@ mod tests {
         assert_eq!(agreed(YEAR, &[]), YEAR);
         assert_eq!([agreed(YEAR, &[DAY]), agreed(YEAR, &[DAY, DAY])], [DAY + TOLERATED_LEAD_MS; 2]);
         assert_eq!([agreed(DAY, &[0, DAY]), agreed(DAY, &[YEAR, YEAR]), agreed(DAY, &[DAY - 5])], [DAY; 3]);
+    }
+
+    #[test]
+    fn a_time_that_was_shown_again_just_before_a_kill_is_young() {
+        // The clock was set back from 50 s to 40 s. The broker stored that, used the time 42 s, and was killed.
+        let spans = vec![
+            Span { from_ms: 0, to_ms: 50_000, ends_run: false },
+            Span { from_ms: 40_000, to_ms: 41_000, ends_run: true },
+        ];
+        let (now, _) = Clock::start(spans, 30_000, 0).now(31_000, 1_000);
+        assert_eq!(now.age_ms(42_000), 1_000);
     }
 
     #[test]

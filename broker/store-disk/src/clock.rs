@@ -193,7 +193,10 @@ mod tests {
         assert!(open().now().age_ms(begin) < 1_800_000, "the broker has not run for so long");
         std::fs::write(dir.path().join(FILE), "{").unwrap();
         open();
-        let spans = vec![Span { from_ms: begin, to_ms: begin + 1_000_000 }, Span { from_ms: 9, to_ms: 1 }];
+        let spans = vec![
+            Span { from_ms: begin, to_ms: begin + 1_000_000, ends_run: true },
+            Span { from_ms: 9, to_ms: 1, ends_run: true },
+        ];
         std::fs::write(dir.path().join(FILE), serde_json::json!({ "spans": spans }).to_string()).unwrap();
         open().store(dir.path());
         let now = open().now();
