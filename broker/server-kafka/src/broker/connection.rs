@@ -35,7 +35,7 @@ pub struct ConnectionInfo {
     pub authenticated: OnceLock<String>,
     /// Set if the user has logged in with a password that is stored in the metadata: the mechanisms whose credentials count.
     pub stored_credentials: OnceLock<Vec<ScramMechanism>>,
-    /// The partitions that it has written to without waiting for the flush, as with `acks=0`, since its last read.
+    /// The partitions that the client has written to since its last read without waiting for the flush, as with `acks=0`.
     pub unawaited: Mutex<HashSet<TopicIdPartition>>,
     pub quotas: ConnectionQuotas,
     pub read_pause: ReadPause,

@@ -197,12 +197,11 @@ pub fn inspect(
     Ok((PartitionResult { response, source, download: None }, backlog))
 }
 
-/// Whether this follower may lack records for long. A consumer that has read all it has must then return to the leader. A broker
-/// that is cut off from the others does not learn that it has left the ISR.
+/// Whether this follower has left the ISR or lost contact with the leader. A consumer that has read all of its records must then
+/// return to the leader. Both are checked, because a broker without contact does not learn that it has left the ISR.
 fn is_cut_off(broker: &Broker, image: &MetadataImage, id: TopicIdPartition) -> bool {
     let Config { broker_id, replica_lag_max_ms, .. } = broker.config;
-    let partition = image.topic_by_id(id.topic_id).and_then(|topic| topic.partition(id.partition));
-    partition.is_some_and(|partition| {
+    image.partition(id).is_some_and(|partition| {
         !partition.isr.contains(&broker_id)
             || broker.logs.leader_silence_ms(partition.leader) > replica_lag_max_ms
     })
