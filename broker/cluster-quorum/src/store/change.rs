@@ -63,17 +63,19 @@ impl MetadataStore {
             };
 
             let image = self.image_with_usage();
-            let decided = decide(&image);
-            let writes = decided.as_ref().is_ok_and(|(records, _)| !records.is_empty());
-            if !writes && self.peers.is_some() {
-                // A controller that was cut off may not know yet that others have decided since. A write would reveal that.
-                // Without one, the voters are asked before the outcome or the error is returned.
-                self.confirm().await?;
-            }
-            let (records, outcome) = decided?;
-            if records.is_empty() {
-                return Ok((outcome, image.offset()));
-            }
+            let (records, outcome) = match decide(&image) {
+                Ok((records, outcome)) if !records.is_empty() => (records, outcome),
+                unwritten => {
+                    // A controller that was cut off may not know yet that others have decided since. A write would reveal
+                    // that. Without one, the voters are asked before the outcome or the error is returned. Other changes
+                    // need not wait for that round trip.
+                    drop(deciding);
+                    if self.peers.is_some() {
+                        self.confirm().await?;
+                    }
+                    return unwritten.map(|(_, outcome)| (outcome, image.offset()));
+                }
+            };
 
             self.check(&image, &records)?;
             // `batches` splits a large decision, and marks each batch with `term`, so that it is skipped if it gets into the
