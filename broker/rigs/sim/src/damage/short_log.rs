@@ -82,15 +82,17 @@ pub async fn round(run: &Run, are_coordinators_intact: bool) {
         pause(0..=if one_in(2) { 100 } else { 8000 }).await;
         start(*id);
     }
-    Administrator::new(run, true).follow_runbook().await;
-    load.set_election_wait(DEFAULT_WAIT_MS).await;
-
-    // No log has a gap, so the records after the first lost one can only be set aside. If all replicas know that they are
-    // damaged, the last one to register continues with its own log.
+    // Invariant 41 leaves two cases to an administrator: no disk has a record any more, or every replica is fenced and one of
+    // them cannot tell what it has lost.
     let is_noticed = matches!(accident.replicas[&short].harm, Some(Harm::ZeroedEnd { is_noticed: true, .. }));
     let are_all_damaged = is_noticed && others == Others::Damaged;
     let intact_offsets = accident.intact_offsets();
     let first_lost = (0..accident.end).find(|offset| !intact_offsets.contains(offset));
+    Administrator::new(run, first_lost.is_none() && !are_all_damaged).follow_runbook().await;
+    load.set_election_wait(DEFAULT_WAIT_MS).await;
+
+    // No log has a gap, so the records after the first lost one can only be set aside. If all replicas know that they are
+    // damaged, the last one to register continues with its own log.
     let kept_below = if is_late || are_all_damaged { old_end } else { first_lost.unwrap_or(accident.end) };
     load.finish(Expected { kept_below, intact_offsets, may_hide: false, are_coordinators_intact }).await;
 }
