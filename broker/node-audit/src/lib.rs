@@ -1,7 +1,8 @@
 //! The audit log: a line of JSON for each authentication that fails, each denial and each change.
 //!
 //! Recording never waits for the disk: lines go through a bounded queue to a thread of their own. Failures cost a client
-//! nothing, so their number is limited ([`flood`]). Whatever is left out is counted, in the log itself and in the metrics.
+//! nothing, so their number is limited ([`flood`]). Whatever is left out is counted, in the log itself and in the metrics. The line of a
+//! change is never left out: while the queue is full, [changes are refused](AuditLog::check_room).
 //!
 //! This is the inside of the program `chronik`, not a stable interface.
 
@@ -18,9 +19,9 @@ mod output;
 mod tests;
 
 use std::collections::VecDeque;
-use std::io;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
+use std::{fmt, io};
 
 use chronik_base_protocol::ids::BrokerId;
 use chronik_base_threads::lock;
@@ -30,7 +31,7 @@ pub use event::{Actor, Event, Kind, Outcome, TEXT_CHARS_MAX};
 use flood::{Admission, FailureLimiter};
 use serde_json::json;
 
-/// The size of the queue. Failures may fill only half of it, so that changes still fit.
+/// The size of the queue above which changes are refused. Failures may fill only half of it.
 const QUEUE_BYTES: usize = 16 << 20;
 /// The approximate size of one write, and thus the amount by which a file can exceed its size limit.
 const BATCH_BYTES: usize = 256 << 10;
@@ -41,6 +42,15 @@ const CLOSE_LIMIT: Duration = Duration::from_secs(2);
 /// A handle of the audit log. The default one records nothing.
 #[derive(Clone, Default)]
 pub struct AuditLog(Option<Arc<Shared>>);
+
+#[derive(Debug)]
+pub struct QueueFull;
+
+impl fmt::Display for QueueFull {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("changes are refused until the audit log can be written again (chronik.audit.log)")
+    }
+}
 
 struct Shared {
     broker: BrokerId,
@@ -80,7 +90,7 @@ impl AuditLog {
             changed: Condvar::new(),
         });
         let start = json!({ "event": "start", "version": chronik_cluster_monitoring::version::VERSION });
-        shared.push(&mut shared.state(), &event::encode(&start), QUEUE_BYTES);
+        shared.push(&mut shared.state(), &event::encode(&start), usize::MAX);
         let writer = shared.clone();
         std::thread::Builder::new().name("audit".into()).spawn(move || writer.write_until_closed(write))?;
         Ok(AuditLog(Some(shared)))
@@ -88,6 +98,18 @@ impl AuditLog {
 
     pub fn is_on(&self) -> bool {
         self.0.is_some()
+    }
+
+    /// To be called before a change is made.
+    ///
+    /// # Errors
+    /// If the queue is full, so that the change must be refused.
+    pub fn check_room(&self) -> Result<(), QueueFull> {
+        if self.0.as_ref().is_some_and(|shared| shared.state().bytes >= QUEUE_BYTES) {
+            tracing::warn!("{QueueFull}");
+            return Err(QueueFull);
+        }
+        Ok(())
     }
 
     /// Queues an event, which is built only if the log is turned on.
@@ -100,7 +122,7 @@ impl AuditLog {
 
         let mut state = shared.state();
         if !is_failure {
-            return shared.push(&mut state, &fields, QUEUE_BYTES);
+            return shared.push(&mut state, &fields, usize::MAX);
         }
         match state.flood.admit(Instant::now(), address, &fields) {
             Admission::New => shared.push(&mut state, &fields, QUEUE_BYTES / 2),
@@ -115,7 +137,7 @@ impl AuditLog {
         let mut state = shared.state();
         let last = event::encode(&json!({ "event": "stop" }));
         for fields in state.flood.end().into_iter().chain([last]) {
-            shared.push(&mut state, &fields, QUEUE_BYTES);
+            shared.push(&mut state, &fields, usize::MAX);
         }
         state.is_closed = true;
         shared.changed.notify_all();

@@ -56,7 +56,7 @@ fn a_flood_of_failures_is_counted_and_does_not_hide_other_addresses() {
 }
 
 #[test]
-fn a_disk_that_hangs_or_fails_stalls_nobody_and_losses_are_reported() {
+fn a_disk_that_hangs_or_fails_stops_changes_and_loses_only_failures() {
     let ((release, released), (written, batches)) = (mpsc::channel::<()>(), mpsc::channel());
     // The first write hangs, and then fails.
     let write = move |lines: &[u8]| match released.recv() {
@@ -70,9 +70,12 @@ fn a_disk_that_hangs_or_fails_stalls_nobody_and_losses_are_reported() {
     (0..8).for_each(|_| shared.push(&mut shared.state(), &large, QUEUE_BYTES));
     log.record(|| event(Kind::Denial, "no-room").ended(Outcome::Failed, "denied"));
     log.record(|| event(Kind::Change, "has-room"));
-    (0..10).for_each(|_| shared.push(&mut shared.state(), &large, QUEUE_BYTES));
-    assert_eq!((metrics.lost.get(), metrics.lines.get()), (4, 0));
-    assert!((QUEUE_BYTES / 2..=QUEUE_BYTES).contains(&(metrics.queue_bytes.get() as usize)));
+    assert!(log.check_room().is_ok());
+    (0..8).for_each(|_| shared.push(&mut shared.state(), &large, usize::MAX));
+    assert!(log.check_room().is_err());
+    log.record(|| event(Kind::Change, "already-admitted"));
+    assert_eq!((metrics.lost.get(), metrics.lines.get()), (1, 0));
+    assert!(metrics.queue_bytes.get() as usize >= QUEUE_BYTES);
 
     release.send(()).unwrap();
     drop(release);
@@ -82,7 +85,8 @@ fn a_disk_that_hangs_or_fails_stalls_nobody_and_losses_are_reported() {
         lines.extend(batch.lines().map(|line| serde_json::from_str::<Value>(line).unwrap()));
     }
     assert_eq!((&lines[0]["event"], &lines[9]["resource"]), (&json!("start"), &json!("has-room")));
-    assert_eq!((lines.len(), &lines[17]["count"]), (18, &json!(4)));
+    assert_eq!((&lines[18]["resource"], &lines[19]["count"]), (&json!("already-admitted"), &json!(1)));
+    assert!(log.check_room().is_ok());
     log.close();
 }
 

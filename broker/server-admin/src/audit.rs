@@ -34,6 +34,10 @@ pub async fn record(
     let method = request.method().clone();
     let path = request.uri().path().to_owned();
     let is_change = !method.is_safe() && path != CHANGES_NOTHING;
+    if is_change && let Err(full) = admin.audit.check_room() {
+        return Failure::new(StatusCode::SERVICE_UNAVAILABLE, full.to_string()).into_response();
+    }
+
     let work = async move {
         let response = next.run(request).await;
         let kind = match response.status() {

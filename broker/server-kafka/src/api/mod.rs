@@ -175,6 +175,10 @@ pub async fn dispatch(request: Request) -> Result<Reply, Close> {
 
     // Taken before the handler runs, which consumes the request.
     let audited = audit::Pending::of(&request, api.key);
+    if audited.is_some() {
+        // No error code says this, and clients send the request again on a new connection.
+        broker.audit.check_room().map_err(|full| Close(full.to_string()))?;
+    }
     let reply = match api.serve {
         Serve::Controller(serve) if broker.metadata.leads() || relay::is_local(&request) => serve(request),
         Serve::Controller(serve) => relay::send(request, serve),

@@ -199,7 +199,6 @@ impl Pending {
             return;
         };
 
-        // This line comes first, since the changes may fill the queue.
         if more > 0 {
             self.log.record(|| unknown_outcome(&format!("{more} changes of this request are not listed")));
         }
