@@ -311,7 +311,7 @@ impl Rounds {
             report.problems.push(source.failed(&e));
         }
 
-        let released = self.held_offsets.release(offsets, copies, |kind, group, partition| match kind {
+        let released = self.held_offsets.release(offsets, &copies, |kind, group, partition| match kind {
             Kind::Consumer => consumers.lacks(group, partition),
             Kind::Share => shares.lacks(group, partition),
         });
@@ -342,19 +342,30 @@ impl Rounds {
             Default::default()
         });
 
+        // The source's list of topics lacks both those that it has deleted and those that it hides from the link. A request
+        // by name tells them apart.
+        let unlisted: Vec<&str> = names.iter().copied().filter(|name| !topology.has_topic(name)).collect();
+        let by_name =
+            if unlisted.is_empty() { None } else { self.source.topology(Some(unlisted)).await.ok() };
+
         let mut copies = Copies::new();
         for (topic, linked) in topics {
-            let leader = topology.leader(&topic.name, linked.source_id, 0);
-            let is_gone = matches!(leader, Err(TopicError::Unknown | TopicError::Recreated));
+            let known = if topology.has_topic(&topic.name) { Some(topology) } else { by_name.as_ref() };
+            let leader = known.map(|known| known.leader(&topic.name, linked.source_id, 0));
+            // The records of a deleted topic are gone on the source, too. A hidden topic may still get new ones.
+            let is_deleted = matches!(leader, Some(Err(TopicError::Unknown | TopicError::Recreated)));
             for partition in (0..).take(topic.partitions.len()) {
                 let key = (topic.name.to_string(), partition);
                 let copy = progress.partitions.get(&TopicIdPartition { topic_id: topic.id, partition });
                 let copied = Copied {
-                    source_end: ends.get(&key).and_then(|end| end.as_ref().ok()).copied(),
+                    source_end: if is_deleted {
+                        Some(0)
+                    } else {
+                        ends.get(&key).and_then(|end| end.as_ref().ok()).copied()
+                    },
                     start: copy.map_or(0, |copy| copy.start),
                     stable_end: copy.map_or(0, |copy| copy.high_watermark - copy.unstable_records),
                     is_promoting: linked.state == State::Promoting,
-                    is_gone,
                 };
                 copies.insert(key, copied);
             }

@@ -31,8 +31,6 @@ pub(super) struct Copied {
     /// The copy has all records below this offset, and the outcome of their transactions.
     pub stable_end: Offset,
     pub is_promoting: bool,
-    /// The source has deleted the topic, or hides it from the link.
-    pub is_gone: bool,
 }
 
 pub(super) type Copies = BTreeMap<Partition, Copied>;
@@ -58,8 +56,6 @@ pub(super) struct HeldOffsets {
     pending: Option<Snapshot>,
     /// The newest positions for which all earlier records are copied.
     safe: Positions,
-    /// The last end that was read of each partition.
-    last_ends: BTreeMap<Partition, Offset>,
 }
 
 fn has_passed(copy: &Copied, end: Option<Offset>) -> bool {
@@ -96,29 +92,14 @@ impl Snapshot {
 }
 
 impl HeldOffsets {
-    /// A topic that is gone from the source keeps its last known end: records that were never copied still hold offsets back,
-    /// but a topic that was copied completely does not.
-    fn remember_ends(&mut self, copies: &mut Copies) {
-        self.last_ends.retain(|partition, _| copies.contains_key(partition));
-        for (partition, copy) in copies {
-            if copy.is_gone {
-                copy.source_end = Some(self.last_ends.get(partition).copied().unwrap_or(0));
-            } else if let Some(end) = copy.source_end {
-                self.last_ends.insert(partition.clone(), end);
-            }
-        }
-    }
-
     /// Takes the `offsets` that a round has read, and returns those to commit. `is_new` says whether a group certainly has no copied
     /// offset in a partition. It then gets the log start, since without an offset it might begin at the end.
     pub fn release(
         &mut self,
         offsets: &SourceOffsets,
-        mut copies: Copies,
+        copies: &Copies,
         is_new: impl Fn(Kind, &str, &Partition) -> bool,
     ) -> Released {
-        self.remember_ends(&mut copies);
-        let copies = &copies;
         let mut current = Snapshot::of(offsets, copies);
         let mut released = Released::default();
         let mut passed = Positions::new();
@@ -186,11 +167,9 @@ mod tests {
         end: Option<Offset>,
         is_new: bool,
         promotes_input: bool,
-        is_gone: bool,
     }
 
-    const ROUND: Round =
-        Round { offset: 0, copied: 0, end: None, is_new: false, promotes_input: false, is_gone: false };
+    const ROUND: Round = Round { offset: 0, copied: 0, end: None, is_new: false, promotes_input: false };
 
     /// The offset that is committed, and whether `out` is named.
     fn run(held: &mut HeldOffsets, round: Round) -> (Option<Offset>, bool) {
@@ -198,22 +177,12 @@ mod tests {
             GroupOffset { topic: "in".into(), partition: 0, offset: round.offset, metadata: String::new() };
         let offsets =
             SourceOffsets { committed: [("g".to_string(), vec![offset])].into(), ..Default::default() };
-        let input = Copied {
-            source_end: Some(100),
-            start: 5,
-            stable_end: 100,
-            is_promoting: round.promotes_input,
-            is_gone: false,
-        };
-        let output = Copied {
-            source_end: round.end,
-            start: 0,
-            stable_end: round.copied,
-            is_promoting: false,
-            is_gone: round.is_gone,
-        };
+        let input =
+            Copied { source_end: Some(100), start: 5, stable_end: 100, is_promoting: round.promotes_input };
+        let output =
+            Copied { source_end: round.end, start: 0, stable_end: round.copied, is_promoting: false };
         let copies = [(("in".to_string(), 0), input), (("out".to_string(), 0), output)].into();
-        let released = held.release(&offsets, copies, |_, _, _| round.is_new);
+        let released = held.release(&offsets, &copies, |_, _, _| round.is_new);
         (released.committed.get("g").map(|offsets| offsets[0].offset), released.waiting_for.contains("out"))
     }
 
@@ -240,12 +209,11 @@ mod tests {
     }
 
     #[test]
-    fn a_topic_that_the_source_hides_holds_offsets_only_for_known_records() {
-        for (copied, expected) in [(2, (Some(5), true)), (20, (Some(30), false))] {
-            let held = &mut HeldOffsets::default();
-            run(held, Round { offset: 20, copied: 2, end: Some(20), is_new: true, ..ROUND });
-            assert_eq!(run(held, Round { offset: 30, copied, is_gone: true, ..ROUND }), expected);
-        }
+    fn a_topic_whose_end_is_unknown_holds_offsets_back() {
+        let held = &mut HeldOffsets::default();
+        assert_eq!(run(held, Round { offset: 20, copied: 20, end: Some(20), ..ROUND }), (Some(20), false));
+        assert_eq!(run(held, Round { offset: 30, copied: 20, ..ROUND }), (Some(20), false));
+        assert_eq!(run(held, Round { offset: 40, copied: 20, ..ROUND }), (Some(20), true));
     }
 
     #[test]

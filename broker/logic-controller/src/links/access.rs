@@ -22,16 +22,39 @@ pub fn follow_access(
     (link, filters): (&str, &Filters),
     source: &Source,
 ) -> (Vec<MetadataRecord>, Vec<String>) {
-    let mut page = Page { image, link, filters, records: Vec::new(), bytes: 0, notes: Vec::new() };
+    let (acls, notes) = source.acls.as_ref().map(|acls| without_overruled(acls, filters)).unzip();
+    let mut page =
+        Page { image, link, filters, records: Vec::new(), bytes: 0, notes: Vec::from_iter(notes.flatten()) };
 
     // A full page is no error: the caller writes it, and asks for the next one.
-    if let Some(acls) = &source.acls {
+    if let Some(acls) = &acls {
         page.follow_acls(acls, source).ok();
     }
     if let Some(quotas) = &source.quotas {
         page.follow_quotas(quotas).ok();
     }
     (page.records, page.notes)
+}
+
+/// Leaves out the rights that the source denies to a role or a group, and returns a note about them. The members of a role
+/// are unknown here, so a copy of such a right could give access to a user whom the source refuses.
+fn without_overruled(acls: &BTreeSet<Acl>, filters: &Filters) -> (BTreeSet<Acl>, Option<String>) {
+    let is_for_role = |acl: &Acl| !acl.principal.starts_with("User:");
+    let denials: Vec<&Acl> =
+        acls.iter().filter(|acl| acl.permission == Permission::Deny && is_for_role(acl)).collect();
+    let (overruled, others): (BTreeSet<Acl>, BTreeSet<Acl>) = acls.iter().cloned().partition(|acl| {
+        acl.permission == Permission::Allow
+            && !is_for_role(acl)
+            && denials.iter().any(|denial| denial.overlaps(acl))
+    });
+
+    let note = principals(overruled.iter().filter(|acl| filters.has_acl(acl))).map(|who| {
+        format!(
+            "Some rights of {who} are not copied, because the source denies them to a role or a group. Give them to \
+            the users who are no members with `chronik acls add`."
+        )
+    });
+    (others, note)
 }
 
 /// Whether this is the rule by which the source's producers are stopped for a promotion.
@@ -344,7 +367,7 @@ impl<'a> Page<'a> {
         }
         if let Some(who) = principals(acls.iter().filter(|acl| !acl.principal.starts_with("User:"))) {
             notes.push(format!(
-                "The ACLs of {who} have no effect here, also those that deny: Chronik has no \
+                "The ACLs of {who} have no effect here: Chronik has no \
                 roles or groups of users."
             ));
         }

@@ -354,6 +354,19 @@ fn warning(image: &MetadataImage, topic: &str) -> String {
 }
 
 #[test]
+fn rights_that_the_source_denies_to_a_role_are_not_copied() {
+    let mut theirs = rules(&["app Read a", "app Read *", "app Read a*", "app Write a", "app Read b"]);
+    let source_with = |acls: &BTreeSet<Acl>| Source { acls: Some(acls.clone()), ..source(&["a", "b"]) };
+    let image = followed(&linked(), &source_with(&theirs)).0;
+    assert_eq!(rules_of(&image), theirs);
+
+    theirs.insert(Acl { principal: "RedpandaRole:interns".into(), ..rule("* Read a") });
+    let (image, findings) = followed(&image, &source_with(&theirs));
+    assert_eq!(rules_of(&image), rules(&["app Write a", "app Read b"]));
+    assert!(findings.notes.concat().contains("Some rights of User:app are not copied"), "{findings:?}");
+}
+
+#[test]
 fn the_fence_of_the_source_ends_at_the_promotion_and_other_denials_stay() {
     let theirs = ["* Write *", "* Write a", "* Write a*", "* Read a"];
     let image = changed(&with_rules(&linked(), &theirs), LinkChange::Promote(some("a", true)));

@@ -225,6 +225,10 @@ impl Topology {
         Topology { topics: topics.collect(), brokers }
     }
 
+    pub fn has_topic(&self, topic: &str) -> bool {
+        self.topics.contains_key(topic)
+    }
+
     /// The leader of a partition, if its topic still has this id.
     pub fn leader(&self, topic: &str, id: Option<Uuid>, partition: i32) -> Result<Leader, TopicError> {
         let unknown = ResponseError::UnknownTopicOrPartition;

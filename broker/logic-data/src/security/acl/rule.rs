@@ -142,6 +142,13 @@ impl Acl {
         }
     }
 
+    /// Whether both rules apply to some operation on some resource, whatever their principals and hosts are.
+    pub fn overlaps(&self, other: &Acl) -> bool {
+        self.resource_type == other.resource_type
+            && (self.covers_name(&other.name) || other.covers_name(&self.name))
+            && (self.covers_operation(other.operation) || other.covers_operation(self.operation))
+    }
+
     /// The topics among `names` that the rule applies to.
     pub fn topics_in<'a>(&self, names: &BTreeSet<&'a str>) -> impl Iterator<Item = &'a str> {
         let first = if self.covers_name("") { "" } else { self.name.as_str() };
