@@ -85,6 +85,13 @@ async fn change_user(
             kafka?.delete_acls(acls).await?;
             ("AclsRemoved", format!("removed: {}", describe(acls)))
         }
+        Action::RemoveDormantAcls => {
+            let acls = kafka?.delete_dormant_acls(&user).await?;
+            if acls.is_empty() {
+                return Ok(());
+            }
+            ("AclsRemoved", format!("removed: {}", describe(&acls)))
+        }
         Action::AlterQuotas(changes) => {
             kafka?.alter_quotas(&user, changes).await?;
             ("QuotasChanged", describe_quotas(changes))

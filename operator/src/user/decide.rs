@@ -29,6 +29,8 @@ pub enum Action {
     },
     AddAcls(Vec<Acl>),
     RemoveAcls(Vec<Acl>),
+    /// Removes the ACLs that the user may have from a time when the cluster had an authorizer.
+    RemoveDormantAcls,
     AlterQuotas(Vec<(Kind, Option<f64>)>),
     WriteSecret(Cause),
     /// Gives the brokers the password in the Secret.
@@ -174,6 +176,7 @@ fn deletion(object: &ChronikUser, facts: &Facts) -> Result<Vec<Action>, Verdict>
             let passwords = account.passwords.iter().copied().filter(|_| wanted::mechanism(object).is_some());
             let mut actions: Vec<Action> = passwords.map(Action::DeletePassword).collect();
             actions.extend(some(account.acls.iter().flatten().cloned()).map(Action::RemoveAcls));
+            actions.extend(account.acls.is_none().then_some(Action::RemoveDormantAcls));
             // With no wanted quotas, all existing ones are removed.
             actions.extend(quotas(&BTreeMap::new(), &account));
             actions.push(Action::AllowDeletion { kept: None });

@@ -108,6 +108,7 @@ impl World {
             AllowDeletion { .. } => self.object.finalizers_mut().clear(),
             AddAcls(acls) => self.account().acls.as_mut().unwrap().extend(acls),
             RemoveAcls(acls) => self.account().acls.as_mut().unwrap().retain(|acl| !acls.contains(acl)),
+            RemoveDormantAcls => {}
             AlterQuotas(changes) => {
                 for (kind, value) in changes {
                     self.account().quotas.remove(&kind);
@@ -335,6 +336,10 @@ fn a_deletion_removes_what_the_object_manages() {
         [AddFinalizer, AddAcls(reading("orders")), quota(Some(1000.0))]
     );
     assert_eq!(external.delete().settle(Reason::Applying), all[1..]);
+
+    let mut without_authorizer = World::synced(Source::RandomPassword);
+    without_authorizer.account().acls = None;
+    assert_eq!(without_authorizer.delete().settle(Reason::Applying)[1], RemoveDormantAcls);
 }
 
 #[test]

@@ -18,6 +18,7 @@ use kafka_protocol::protocol::{Decodable, StrBytes};
 
 use super::access::standing;
 use super::admin::{incremental_alter_configs, listener_tls};
+use super::security::acls::has_dormant_acls;
 use super::{ApiKey, Close, Frame, Reply, Request, RequestHead, RequestPermit, Serve, find, is_served};
 use crate::broker::{Broker, ConnectionInfo};
 
@@ -47,7 +48,8 @@ fn time_limit(request: &Relayed) -> Option<Duration> {
 /// Whether the broker that receives a request must serve it itself, although its API is normally relayed.
 pub fn is_local(request: &Request) -> bool {
     match ApiKey::try_from(request.head.api_key) {
-        // Without an authorizer, this broker refuses every change of ACLs.
+        Ok(ApiKey::DeleteAcls) if has_dormant_acls(request) => false,
+        // Without an authorizer, this broker refuses every other change of ACLs.
         Ok(ApiKey::CreateAcls | ApiKey::DeleteAcls) => standing(request).is_none(),
         Ok(ApiKey::IncrementalAlterConfigs) => incremental_alter_configs::has_loggers(request),
         _ => false,

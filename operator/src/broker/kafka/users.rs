@@ -94,6 +94,14 @@ impl Kafka {
         call(&self.metrics, "delete_acls", CHANGE_TIMEOUT, self.client.delete_acls(&filters)).await.map(drop)
     }
 
+    /// Deletes the user's ACLs on brokers without an authorizer, which do not list them.
+    pub async fn delete_dormant_acls(&mut self, user: &str) -> Result<Vec<Acl>, KafkaError> {
+        let filter = [Filter { principal: Some(principal(user)), ..Filter::default() }];
+        let deleted =
+            call(&self.metrics, "delete_acls", CHANGE_TIMEOUT, self.client.delete_acls(&filter)).await;
+        if_served(deleted).map(Option::unwrap_or_default)
+    }
+
     /// Sets (`Some`) or removes (`None`) quotas, all or none.
     pub async fn alter_quotas(
         &mut self,

@@ -47,6 +47,12 @@ fn admit(request: &Request, access: &Access, operation: Operation) -> Result<(),
     access.require(operation, Resource::Cluster)
 }
 
+/// Whether ACLs are stored although there is no authorizer. They apply again when it is turned back on, so it must be possible
+/// to delete them.
+pub(crate) fn has_dormant_acls(request: &Request) -> bool {
+    standing(request).is_none() && request.broker.metadata.image().acls().iter().next().is_some()
+}
+
 fn describe(mut request: Request) -> Result<Reply, Close> {
     let (body, access) = request.open::<DescribeAclsRequest>()?;
     let codes = check_known([
@@ -101,7 +107,8 @@ fn delete(mut request: Request) -> Result<Reply, Close> {
         filters.push(filter(codes, [f.resource_name_filter, f.principal_filter, f.host_filter]));
     }
 
-    let admitted = admit(&request, &access, Operation::Alter);
+    let admitted =
+        if has_dormant_acls(&request) { Ok(()) } else { admit(&request, &access, Operation::Alter) };
     let broker = request.broker.clone();
     request.later(async move {
         let results = change(&broker, admitted, filters, delete_acls).await.into_iter().map(|result| {
@@ -249,6 +256,30 @@ mod tests {
             let response: DeleteAclsResponse = fixture.call(version, &request).await;
             assert_eq!(response.filter_results.iter().map(|r| r.error_code).collect::<Vec<_>>(), [54]);
         }
+    }
+
+    #[tokio::test]
+    async fn stored_acls_can_be_deleted_without_an_authorizer() {
+        let fixture = Fixture::new().await;
+        let acl = Acl::from_wire([2, 3, 3, 3], ["orders", "User:app", "*"]).unwrap();
+        let metadata = &fixture.broker.metadata;
+        metadata.change(|image| create_acls(image, std::slice::from_ref(&acl))).await.unwrap();
+
+        let filter = DeleteAclsFilter::default()
+            .with_resource_type_filter(1)
+            .with_resource_name_filter(None)
+            .with_pattern_type_filter(1)
+            .with_principal_filter(Some(text("User:app")))
+            .with_host_filter(None)
+            .with_operation(1)
+            .with_permission_type(1);
+        let response: DeleteAclsResponse =
+            fixture.call(3, &DeleteAclsRequest::default().with_filters(vec![filter])).await;
+        assert_eq!(
+            (response.filter_results[0].error_code, response.filter_results[0].matching_acls.len()),
+            (0, 1)
+        );
+        assert!(!metadata.image().acls().contains(&acl));
     }
 
     #[tokio::test]
