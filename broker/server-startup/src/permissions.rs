@@ -12,14 +12,14 @@ use chronik_node_config::Config;
 use chronik_store_tier::Location;
 use rustix::fs::Mode;
 
-/// How the names of the broker's entries in the data and WAL directories begin, apart from WAL files.
+/// The names of the broker's entries in the data and WAL directories, apart from numbered ones and `chronik.*`.
 const OWN_NAMES: [&str; 11] = [
     "checkpoint",
-    "chronik.",
     "clock.json",
     "fallback",
     "headers",
     "metadata",
+    "probe",
     "set-aside",
     "topics",
     "torn-tails",
@@ -57,6 +57,15 @@ pub(super) fn restrict_existing_files(config: &Config, cluster_id: &str) {
     }
 }
 
+fn is_own_name(name: &str) -> bool {
+    let name = name.trim_end_matches(".tmp").trim_end_matches(".spare");
+    let is_number = |digits: &str| u32::from_str_radix(digits, 16).is_ok();
+    OWN_NAMES.contains(&name)
+        || name.starts_with("chronik.")
+        || name.strip_suffix(".wal").is_some_and(is_number)
+        || name.strip_prefix("checkpoint-").is_some_and(is_number)
+}
+
 /// Restricts the broker's entries of a directory, and the directory itself unless it is shared with others, as `/tmp` is.
 fn restrict_own_entries(dir: &Path) -> io::Result<()> {
     let mut is_shared = false;
@@ -64,7 +73,7 @@ fn restrict_own_entries(dir: &Path) -> io::Result<()> {
     for entry in fs::read_dir(dir)? {
         let entry = entry?;
         let name = entry.file_name().to_string_lossy().into_owned();
-        if name.ends_with(".wal") || OWN_NAMES.iter().any(|own| name.starts_with(own)) {
+        if is_own_name(&name) {
             result = result.and(restrict(&entry.path()));
         } else {
             is_shared |= name != "lost+found";
@@ -91,7 +100,7 @@ mod tests {
 
     #[test]
     fn a_shared_directory_stays_open_but_the_brokers_entries_do_not() {
-        for (other, own_directory) in [("lost+found", 0o770), ("notes", 0o775)] {
+        for (other, own_directory) in [("lost+found", 0o770), ("notes", 0o775), ("wallpapers", 0o775)] {
             let dir = tempfile::tempdir().unwrap();
             let paths = ["", "topics", "00000.wal", other].map(|name| dir.path().join(name));
             for path in &paths {
