@@ -113,8 +113,7 @@ impl Tier {
         Ok(Claim::Confirmed)
     }
 
-    /// Fails if another cluster relies on this one's objects. To be called after [`Tier::own_backups`], before objects
-    /// are deleted.
+    /// Fails if the last check of the owner has found that another cluster has adopted this one.
     pub(super) fn check_not_adopted(&self) -> Result<(), Failure> {
         let Some(adopter) = lock(&self.adopted_by).clone() else { return Ok(()) };
         Err(Failure::Other(format!(

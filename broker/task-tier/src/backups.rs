@@ -105,9 +105,7 @@ impl Tier {
         }
 
         chain.deletions.observe(&self.metadata.image());
-        // A topic whose lag is unknown both before and after an outage of the store need not have been stuck in between.
-        let earlier = chain.survey.as_ref().filter(|earlier| earlier.started.elapsed() < self.lag_max());
-        let survey = self.survey(earlier, Flush::WhenDue).await?;
+        let survey = self.survey(Flush::WhenDue).await?;
         self.complete_deletions(&mut chain.deletions, &survey).await?;
 
         let Survey { started_ms, image, lags_ms, .. } = chain.survey.insert(survey);

@@ -1,7 +1,7 @@
 //! A leader's retention in the tier, and the sweep that deletes objects after the grace period.
 //!
 //! An *entry* describes one object, or a *page* of several. *Spared* records are restored ones, for which retention is
-//! paused. *Eviction* deletes the local copy of records that can be read from the tier.
+//! paused.
 
 use std::time::Duration;
 
@@ -42,10 +42,7 @@ impl PartitionLeader {
         loop {
             let every = Duration::from_millis(self.tier.setting(settings::LOG_RETENTION_CHECK_INTERVAL_MS));
             sleep(every.clamp(PAUSE_MIN, PAUSE_MAX)).await;
-            // While retention is paused, a short disk has to be noticed sooner.
-            if checked.is_some_and(|at| at.elapsed() < every)
-                && !self.partition.retention().has_spared_records()
-            {
+            if checked.is_some_and(|at| at.elapsed() < every) {
                 continue;
             }
             checked = Some(Instant::now());
@@ -68,9 +65,7 @@ impl PartitionLeader {
             return Ok(());
         };
 
-        // After a restore, retention is paused, unless a disk needs the space.
-        let is_spared = self.partition.retention().has_spared_records();
-        if is_spared && !self.needs_retention_for_space() {
+        if self.partition.retention().has_spared_records() {
             return Ok(());
         }
 
@@ -87,11 +82,6 @@ impl PartitionLeader {
 
         let start = expiry.start;
         let first = expiry.entries.first();
-        if is_spared && start <= readable_end {
-            // Retention would only delete records that can be read from the tier. Eviction frees their disk space without
-            // losing them, so the pause holds.
-            return Ok(expanded?);
-        }
         *oldest = first.filter(|first| !first.is_page()).cloned();
 
         // The position counts the bytes before the first object that stays. It can advance without the start offset, since
@@ -100,23 +90,9 @@ impl PartitionLeader {
         if start > state.start || position > page.map(|page| page.extent.base_position) {
             self.commit(TierOp::Start { offset: start, position }).await?;
             let partition = self.partition.name();
-            if is_spared {
-                tracing::warn!(
-                    partition,
-                    "disk space is low: retention deletes restored records despite the pause, before \
-                     offset {start}"
-                );
-            } else {
-                tracing::debug!(partition, "retention deletes the records before offset {start}");
-            }
+            tracing::debug!(partition, "retention deletes the records before offset {start}");
         }
         Ok(expanded?)
-    }
-
-    /// Whether a disk is short of space, and the records are not about to be uploaded and evicted.
-    fn needs_retention_for_space(&self) -> bool {
-        let is_evictable = self.is_counted && !self.partition.settings().topic.cleanup.compact;
-        self.lacks_disk_space() && (!is_evictable || self.lag().age > self.tier.lag_max())
     }
 
     /// Deletes the garbage of the last mark if its grace period is over, and takes the next mark.

@@ -71,7 +71,7 @@ impl Tier {
         let image = self.metadata.image();
         for (topic_id, topic) in image.tier().deleted_topics.iter().filter(|(_, topic)| topic.is_expired) {
             self.wait_for_backups_without(topic, image.offset()).await?;
-            self.check_not_adopted()?;
+            self.check_objects_unused().await?;
 
             let directories: BTreeSet<TopicId> =
                 image.tier().states_of(*topic_id).map(|(_, state)| state.directory).collect();

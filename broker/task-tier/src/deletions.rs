@@ -38,11 +38,9 @@ impl PendingDeletions {
         }
     }
 
-    /// Removes the observations that all topics have caught up with, except stuck ones. Returns the newest, which
-    /// includes the others.
-    fn take_covered(&mut self, survey: &Survey, stuck_after: Duration) -> PendingStarts {
-        let is_covered =
-            |seen: Instant| survey.topics_behind(seen).all(|id| survey.is_stuck(id, stuck_after));
+    /// Removes the observations that all topics have caught up with. Returns the newest, which includes the others.
+    fn take_covered(&mut self, survey: &Survey) -> PendingStarts {
+        let is_covered = |seen: Instant| survey.topics_behind(seen).next().is_none();
         let count = self.0.partition_point(|(seen, _)| is_covered(*seen));
         self.0.drain(..count).next_back().map(|(_, starts)| starts).unwrap_or_default()
     }
@@ -69,7 +67,7 @@ impl Tier {
         survey: &Survey,
     ) -> Result<(), Failure> {
         let mut by_leader: BTreeMap<BrokerId, Vec<TierChange>> = BTreeMap::new();
-        for (id, offset) in pending.take_covered(survey, self.stuck_after()) {
+        for (id, offset) in pending.take_covered(survey) {
             if let Some((leader, change)) = completion(survey, id, offset) {
                 by_leader.entry(leader).or_default().push(change);
             }
@@ -101,20 +99,13 @@ impl PartitionLeader {
 
             // The wait is measured from the oldest deletion that is still pending.
             oldest.take_if(|(offset, _)| *offset <= state.start);
-            let (offset, since) = *oldest.get_or_insert((state.first_offset(), Instant::now()));
-            retry
-                .check(&self.tier, &what, self.complete_if_urgent(&state, offset, since.elapsed()).await)
-                .await;
+            let (_, since) = *oldest.get_or_insert((state.first_offset(), Instant::now()));
+            retry.check(&self.tier, &what, self.complete_if_urgent(&state, since.elapsed()).await).await;
         }
     }
 
-    /// The deletion up to `oldest` has `waited` for this long.
-    async fn complete_if_urgent(
-        &self,
-        state: &TierState,
-        oldest: Offset,
-        waited: Duration,
-    ) -> Result<(), Failure> {
+    /// The oldest pending deletion has `waited` for this long.
+    async fn complete_if_urgent(&self, state: &TierState, waited: Duration) -> Result<(), Failure> {
         let newest = state.first_offset();
         // Only this broker's file may lack the settings, so the others are asked.
         if !self.is_counted
@@ -127,8 +118,6 @@ impl PartitionLeader {
             self.tier.may_write() && state.readable().is_some_and(|page| newest <= page.extent.end);
         if self.lacks_disk_space() && !is_evictable {
             self.complete_deletion_early(newest, "disk space is low").await
-        } else if waited > self.tier.stuck_after() {
-            self.complete_deletion_early(oldest, "the backup is stuck").await
         } else if waited > self.tier.lag_max() && self.has_damage_between(state.end(), newest).await? {
             self.complete_deletion_early(newest, "they are damaged").await
         } else {
@@ -174,7 +163,6 @@ mod tests {
 
     const OUTPUT: TopicId = TopicId(Uuid::from_u128(1));
     const INPUT: TopicIdPartition = TopicIdPartition { topic_id: TopicId(Uuid::from_u128(2)), partition: 0 };
-    const STUCK_AFTER: Duration = Duration::from_secs(3600);
 
     /// Deletions up to the offsets 10 and 20, which were seen at `start` and a minute later.
     fn two_deletions(start: Instant) -> PendingDeletions {
@@ -189,7 +177,6 @@ mod tests {
             started_ms: 0,
             image: Arc::new(MetadataImage::empty(Arc::default())),
             lags_ms: BTreeMap::from([(OUTPUT, is_lag_known.then_some(waited_s * 1000))]),
-            waited: BTreeMap::from([(OUTPUT, Duration::from_secs(waited_s))]),
             settings: BTreeMap::new(),
         }
     }
@@ -198,20 +185,19 @@ mod tests {
     fn each_deletion_waits_for_the_records_from_before_it() {
         let start = Instant::now();
         let (mut pending, now) = (two_deletions(start), start + Duration::from_secs(100));
-        assert_eq!(pending.take_covered(&survey(now, 101, true), STUCK_AFTER), []);
-        assert_eq!(pending.take_covered(&survey(now, 0, false), STUCK_AFTER), []);
-        assert_eq!(pending.take_covered(&survey(now, 41, true), STUCK_AFTER), [(INPUT, 10)]);
-        assert_eq!(pending.take_covered(&survey(now, 40, true), STUCK_AFTER), [(INPUT, 20)]);
+        assert_eq!(pending.take_covered(&survey(now, 101, true)), []);
+        assert_eq!(pending.take_covered(&survey(now, 0, false)), []);
+        assert_eq!(pending.take_covered(&survey(now, 41, true)), [(INPUT, 10)]);
+        assert_eq!(pending.take_covered(&survey(now, 40, true)), [(INPUT, 20)]);
     }
 
     #[test]
-    fn deletions_do_not_wait_for_a_stuck_topic() {
+    fn deletions_wait_for_a_stuck_topic() {
         let start = Instant::now();
         let now = start + Duration::from_secs(100);
         for is_lag_known in [true, false] {
             let mut pending = two_deletions(start);
-            assert_eq!(pending.take_covered(&survey(now, 3599, is_lag_known), STUCK_AFTER), []);
-            assert_eq!(pending.take_covered(&survey(now, 3600, is_lag_known), STUCK_AFTER), [(INPUT, 20)]);
+            assert_eq!(pending.take_covered(&survey(now, 30 * 24 * 3600, is_lag_known)), []);
         }
     }
 }

@@ -36,7 +36,7 @@ impl Tier {
                 let is_round_due = rounds.next_if(|at| *at <= since.elapsed().as_secs()).is_some();
                 let flush = if is_round_due { Flush::Now } else { Flush::WhenDue };
                 // Without an active controller, nothing can be committed.
-                let Ok(survey) = self.survey(None, flush).await else { return false };
+                let Ok(survey) = self.survey(flush).await else { return false };
 
                 let mut ages_ms = survey.settings.values().filter_map(|lags| lags.recovery_point_age_ms);
                 if ages_ms.any(|ms| u128::from(ms) < (survey.started - since).as_millis()) {

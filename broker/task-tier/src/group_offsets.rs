@@ -11,38 +11,30 @@ use tokio::time::{Instant, sleep};
 use super::survey::Survey;
 use super::{Failure, Tier};
 
-/// The users' topics that are [behind](Survey::topics_behind): those to wait for, and those that are stuck.
-fn topics_behind(
-    survey: &Survey,
-    time: Instant,
-    stuck_after: Duration,
-) -> (BTreeSet<TopicId>, BTreeSet<TopicId>) {
+/// The users' topics that are [behind](Survey::topics_behind).
+fn topics_behind(survey: &Survey, time: Instant) -> BTreeSet<TopicId> {
     let is_internal = |id: TopicId| survey.image.topic_by_id(id).is_some_and(|topic| topic.is_internal);
-    survey
-        .topics_behind(time)
-        .filter(|id| !is_internal(*id))
-        .partition(|id| !survey.is_stuck(*id, stuck_after))
+    survey.topics_behind(time).filter(|id| !is_internal(*id)).collect()
 }
 
 impl Tier {
-    /// Waits until the tier has all records that the topics of users have now, except for topics that are stuck.
+    /// Waits until the tier has all records that the topics of users have now.
     pub(super) async fn wait_for_records(&self) {
         let since = Instant::now();
         let mut awaited: Option<BTreeSet<TopicId>> = None;
         loop {
             if let Some(survey) = self.recent_survey().await.ok().filter(|survey| survey.started >= since) {
-                let (behind, stuck) = topics_behind(&survey, since, self.stuck_after());
+                let behind = topics_behind(&survey, since);
 
                 // A topic that has caught up once has these records, whatever a later survey says.
                 let awaited = awaited.get_or_insert_with(|| behind.clone());
                 awaited.retain(|id| behind.contains(id));
-                self.report_topics(&survey, &stuck, "the offsets no longer wait for");
 
                 if awaited.is_empty() {
                     return;
                 }
                 if since.elapsed() > self.lag_max() {
-                    self.report_topics(&survey, awaited, "the offsets wait for");
+                    self.report_topics(&survey, awaited);
                 }
             }
 
@@ -52,12 +44,12 @@ impl Tier {
     }
 
     /// Reports these topics as a failure, unless another one is shown, which is more likely to name the cause.
-    fn report_topics(&self, survey: &Survey, topics: &BTreeSet<TopicId>, what: &str) {
-        if !topics.is_empty() && self.recent_failure().is_none() {
+    fn report_topics(&self, survey: &Survey, topics: &BTreeSet<TopicId>) {
+        if self.recent_failure().is_none() {
             let names = some_of(topics.iter().filter_map(|id| Some(&*survey.image.topic_by_id(*id)?.name)));
             self.failed(
                 "back up the offsets of groups after the records",
-                &Failure::Other(format!("{what} the uploads of {names}")),
+                &Failure::Other(format!("the offsets wait for the uploads of {names}")),
             );
         }
     }
@@ -71,22 +63,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn group_offsets_wait_for_older_records_and_unknown_lags_unless_they_are_stuck() {
+    fn group_offsets_wait_for_older_records_and_unknown_lags_however_long_they_are_stuck() {
         let id = |number| TopicId(Uuid::from_u128(number));
-        let topics =
-            [(1, Some(1000), 1), (2, Some(1001), 1), (3, None, 59), (4, None, 60), (5, Some(70_000), 70)];
+        let topics = [(1, Some(1000)), (2, Some(1001)), (3, None), (4, Some(30 * 24 * 3_600_000))];
         let time = Instant::now();
         let survey = Survey {
             started: time + Duration::from_secs(1),
             started_ms: 0,
             image: MetadataImage::empty(Default::default()).into(),
-            lags_ms: topics.map(|(number, lag_ms, _)| (id(number), lag_ms)).into(),
-            waited: topics.map(|(number, _, seconds)| (id(number), Duration::from_secs(seconds))).into(),
+            lags_ms: topics.map(|(number, lag_ms)| (id(number), lag_ms)).into(),
             settings: Default::default(),
         };
-        assert_eq!(
-            topics_behind(&survey, time, Duration::from_secs(60)),
-            ([2, 3].map(id).into(), [4, 5].map(id).into())
-        );
+        assert_eq!(topics_behind(&survey, time), [2, 3, 4].map(id).into());
     }
 }

@@ -76,7 +76,7 @@ impl Tier {
         if oldest.is_none_or(|(listed, _)| listed.elapsed() >= self.survey_pause()) {
             *oldest = self.own_backups().await?.first().map(|backup| (Instant::now(), backup.offset));
         }
-        self.check_not_adopted()?;
+        self.check_objects_unused().await?;
         Ok(self.may_write() && oldest.is_some_and(|(_, oldest)| oldest >= offset))
     }
 

@@ -29,6 +29,7 @@ mod recovery;
 mod report;
 mod restore;
 mod restore_source;
+mod successors;
 mod survey;
 mod takeover;
 mod upload;
@@ -74,7 +75,6 @@ const THREADS_MAX: usize = 4;
 /// A failure is reported for this long. Whatever has failed is tried again sooner.
 const FAILURE_SHOWN: Duration = Duration::from_secs(60);
 const LAG_TOLERATED: Duration = Duration::from_secs(60);
-const STUCK_MIN: Duration = Duration::from_secs(3600);
 const FAILURES_LOGGED_EVERY: Duration = Duration::from_secs(30);
 
 /// Why a piece of work has to be tried again.
@@ -138,6 +138,7 @@ pub struct Tier {
     history_check: Mutex<HistoryCheck>,
     /// A cluster that has adopted this one while it was stopped, as of the last check of the owner.
     adopted_by: Mutex<Option<String>>,
+    successor_search: tokio::sync::Mutex<Option<successors::SuccessorSearch>>,
     /// The offset of the metadata in the last backup that this broker has made.
     backed_up: AtomicU64,
     newest_backup: Mutex<Option<NewestBackup>>,
@@ -209,6 +210,7 @@ impl Tier {
             is_owner: AtomicBool::new(false),
             history_check: Mutex::default(),
             adopted_by: Mutex::default(),
+            successor_search: Default::default(),
             backed_up: AtomicU64::new(0),
             newest_backup: Mutex::default(),
             oldest_backup: Default::default(),
@@ -277,12 +279,6 @@ impl Tier {
     /// The upload lag beyond which the tier counts as behind.
     fn lag_max(&self) -> Duration {
         self.upload_interval().saturating_mul(2) + LAG_TOLERATED
-    }
-
-    /// How long group offsets and deletions wait for uploads: the grace period, but at least an hour.
-    fn stuck_after(&self) -> Duration {
-        let grace = Duration::from_millis(self.setting(settings::TIER_GRACE_PERIOD_MS).unsigned_abs());
-        grace.max(STUCK_MIN).max(self.lag_max())
     }
 
     /// Whether a grace period that has begun at this time is over.

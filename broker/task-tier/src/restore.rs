@@ -9,12 +9,14 @@ use chronik_logic_data::metadata::tier::Restore;
 use chronik_logic_data::metadata::{MetadataImage, MetadataRecord};
 use chronik_logic_data::tier::{Backup, losses};
 use chronik_node_config::time::show;
-use tokio::time::sleep;
+use chronik_store_disk::handle::Logs;
+use tokio::time::{Instant, sleep};
 
 use super::{Failure, Retry, Tier};
 
 const TICK: Duration = Duration::from_millis(50);
 const PAUSE_CHECKED_EVERY: Duration = Duration::from_secs(1);
+const FULL_DISK_LOGGED_EVERY: Duration = Duration::from_secs(60);
 /// The maximum number of steps in one entry of the metadata log.
 const STEPS_MAX: usize = 100;
 
@@ -56,6 +58,7 @@ impl Tier {
     /// there is none.
     pub(super) async fn resume_cleanup_when_due(&self) {
         let mut retry = Retry::new();
+        let mut warned: Option<Instant> = None;
         while let Some(since_ms) = self.metadata.image().tier().cleanup_paused_ms() {
             if self.metadata.leads() && self.is_grace_over(since_ms) {
                 let result = self.metadata.change(|image| Ok((resume_cleanup(image), ()))).await;
@@ -68,6 +71,15 @@ impl Tier {
                         "the grace period is over: retention and compaction apply to the restored records"
                     );
                 }
+            }
+            if self.logs.refuses_produce().is_some()
+                && warned.is_none_or(|at| at.elapsed() >= FULL_DISK_LOGGED_EVERY)
+            {
+                warned = Some(Instant::now());
+                tracing::warn!(
+                    "the disk is full, and retention and compaction are still paused for the restored records. Add \
+                     space, or check the topics' settings and run `chronik tier resume-cleanup`"
+                );
             }
             sleep(PAUSE_CHECKED_EVERY).await;
         }

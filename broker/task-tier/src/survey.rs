@@ -33,8 +33,6 @@ pub(super) struct Survey {
     pub image: Arc<MetadataImage>,
     /// For each topic that counts, the age of its oldest record that is not uploaded; `None` if that is unknown.
     pub lags_ms: BTreeMap<TopicId, Option<u64>>,
-    /// The ages of `lags_ms`. An unknown age is estimated as that of the previous survey plus the time since.
-    pub waited: BTreeMap<TopicId, Duration>,
     pub settings: BTreeMap<BrokerId, TopicLags>,
 }
 
@@ -78,10 +76,6 @@ impl Survey {
     pub fn topics_behind(&self, time: Instant) -> impl Iterator<Item = TopicId> {
         let is_uploaded = move |lag_ms: u64| Duration::from_millis(lag_ms) <= self.started - time;
         self.lags_ms.iter().filter(move |(_, lag_ms)| !lag_ms.is_some_and(is_uploaded)).map(|(id, _)| *id)
-    }
-
-    pub fn is_stuck(&self, topic: TopicId, stuck_after: Duration) -> bool {
-        self.waited.get(&topic) >= Some(&stuck_after)
     }
 
     /// Whether all brokers have answered, and none has the tier enabled for this topic.
@@ -145,14 +139,14 @@ impl Tier {
         if let Some((survey, _)) = last.as_ref().filter(|(_, ended)| ended.elapsed() < self.survey_pause()) {
             return Ok(survey.clone());
         }
-        let survey = Arc::new(self.survey(last.as_ref().map(|(survey, _)| &**survey), Flush::WhenDue).await?);
+        let survey = Arc::new(self.survey(Flush::WhenDue).await?);
         *last = Some((survey.clone(), Instant::now()));
         Ok(survey)
     }
 
     /// Asks all running brokers for their upload lag. A broker that does not answer leaves the lags of the topics that it
-    /// leads unknown; [`Survey::waited`] estimates those from the `earlier` survey.
-    pub(super) async fn survey(&self, earlier: Option<&Survey>, flush: Flush) -> Result<Survey, Failure> {
+    /// leads unknown.
+    pub(super) async fn survey(&self, flush: Flush) -> Result<Survey, Failure> {
         let before = self.metadata.image();
         let started = Instant::now();
         let started_ms = now_ms();
@@ -180,14 +174,8 @@ impl Tier {
             .map(|topic| (topic.id, topic_lag_ms(topic, &before, &answers)))
             .collect();
 
-        let estimate = |id: &TopicId| Some(*earlier?.waited.get(id)? + (started - earlier?.started));
-        let waited = lags_ms
-            .iter()
-            .map(|(id, ms)| (*id, ms.map(Duration::from_millis).or(estimate(id)).unwrap_or_default()))
-            .collect();
-
         let settings = answers.into_iter().map(|(id, lag)| (id, lag.by_topic)).collect();
-        Ok(Survey { started, started_ms, image, lags_ms, waited, settings })
+        Ok(Survey { started, started_ms, image, lags_ms, settings })
     }
 
     async fn upload_lag_of(&self, id: BrokerId, offset: u64, flush: Flush) -> Option<UploadLag> {

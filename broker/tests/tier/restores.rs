@@ -303,6 +303,25 @@ async fn an_adopted_cluster_that_starts_again_deletes_no_objects() -> Result<()>
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_replaced_cluster_that_starts_again_deletes_no_objects_while_its_successor_exists() -> Result<()> {
+    let (store, mut old, mut client) = start(1, "chronik.tier.grace.period.ms: 0").await?;
+    write_to_tier(&mut client, 0..1, now_ms() - 1000).await?;
+    let id = await_recovery_point(&store).await?;
+    old.kill(1);
+    let new = restored(&store, &id)?;
+    let successor = await_recovery_point(&store).await?;
+
+    old.start(1)?;
+    eventually(async || Ok(old.client().await?.delete_records("t", 0, 1).await?)).await?;
+    old.expect("tier status", &format!("cluster {successor} was restored from this one")).await?;
+    expect_records(&mut new.client().await?, "t", 0..1).await?;
+
+    drop(new);
+    std::fs::remove_dir_all(store.path().join(successor))?;
+    eventually(async || objects(store.path()).is_empty().then_some(()).context("the objects stay")).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_drill_with_the_settings_of_an_adopter_says_that_it_adopts_nothing() -> Result<()> {
     let (store, lost, mut client) = start(1, "").await?;
     write_to_tier(&mut client, 0..1, now_ms() - 1000).await?;

@@ -1,6 +1,8 @@
 //! A restore to an earlier time shows what it undoes, and keeps retention and compaction from repeating it.
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, bail, ensure};
+use bytes::Bytes;
+use chronik_client::{Acks, BatchBuilder, NewRecord};
 use tempfile::TempDir;
 
 use super::backups::await_backups;
@@ -122,41 +124,52 @@ async fn an_undeleted_topic_waits_for_an_object_that_the_restored_cluster_has_up
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn compaction_runs_during_the_pause_rather_than_let_a_disk_fill() -> Result<()> {
-    let Some(disk) = SmallDisk::mount(32)? else { return Ok(()) };
-    let (_store, mut new) = restored_to_a_time(&format!("{ALL}\nlog.segment.bytes: 1048576")).await?;
-    start_on(&mut new, 2, &disk)?;
-    new.move_to("keys", 0, &[2]).await?;
-    let (mut client, value) = (new.client().await?, vec![7; 500_000]);
-    expect_records(&mut client, "keys", 0..2).await?;
-
-    // More than the disk takes.
-    for _ in 0..70 {
-        eventually(async || produce(&mut client, "keys", &[(now_ms(), b"k", Some(&value))]).await).await?;
-    }
-    ensure!(new.log(2).contains("compacting restored records despite the pause"));
-    Ok(())
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_short_disk_ends_the_pause_only_for_a_partition_that_it_cannot_evict() -> Result<()> {
+/// Moves a topic of a restored cluster to a small disk, and writes to it until that is full. The restored records must stay
+/// until an administrator ends the pause, which frees the space.
+async fn fill_disk_during_the_pause(topic: &str, setting: &str) -> Result<()> {
     let Some(disk) = SmallDisk::mount(32)? else { return Ok(()) };
     let (_store, mut new) = restored_to_a_time(&format!("{ALL}\nlog.segment.bytes: 1048576")).await?;
     new.expect("tier status", "Its objects are copied").await?;
     start_on(&mut new, 2, &disk)?;
-    new.move_to("plain", 0, &[2]).await?;
+    new.move_to(topic, 0, &[2]).await?;
+    new.expect(&format!("topics alter {topic} --config {setting}"), "").await?;
 
     let (mut client, value) = (new.client().await?, vec![7; 500_000]);
-    for is_stopped in [false, true] {
-        new.expect(&format!("topics alter plain --config remote.log.copy.disable={is_stopped}"), "").await?;
+    eventually(async || {
+        // More than the disk takes.
         for _ in 0..70 {
-            eventually(async || produce(&mut client, "plain", &[(now_ms(), b"k", Some(&value))]).await)
-                .await?;
+            let sent = client.produce(topic, 0, Acks::All, batch_with(&value)).await;
+            if sent.is_err() {
+                ensure!(new.log(2).contains("are still paused for the restored records"), "{sent:?}");
+                return Ok(());
+            }
         }
-        ensure!(read(&mut client, "plain", 0).await.is_err() == is_stopped);
+        bail!("the disk does not fill");
+    })
+    .await?;
+    ensure!(read(&mut client, topic, 0).await?.first().is_some_and(|record| record.offset == 0));
+
+    new.expect("tier resume-cleanup", "now apply to the restored records").await?;
+    for _ in 0..70 {
+        eventually(async || Ok(client.produce(topic, 0, Acks::All, batch_with(&value)).await?)).await?;
     }
     Ok(())
+}
+
+fn batch_with(value: &[u8]) -> Bytes {
+    let mut batch = BatchBuilder::new();
+    batch.push(NewRecord { timestamp: now_ms(), key: Some(b"k"), value: Some(value), headers: &[] });
+    batch.build()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_full_disk_does_not_end_the_pause_of_compaction() -> Result<()> {
+    fill_disk_during_the_pause("keys", "cleanup.policy=compact").await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_full_disk_does_not_end_the_pause_of_retention() -> Result<()> {
+    fill_disk_during_the_pause("plain", "remote.log.copy.disable=true").await
 }
 
 #[tokio::test(flavor = "multi_thread")]

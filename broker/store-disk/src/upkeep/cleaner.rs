@@ -181,16 +181,10 @@ impl Cleaner {
         (self.handles_topic)(&partition.topic)
             && partition.settings().topic.cleanup.compact
             && partition.is_open()
-            && (!partition.retention().has_spared_records() || self.must_free_space(partition))
+            && !partition.retention().has_spared_records()
             // After a change of the default policy: old values in the tier would outlive their tombstones.
             && partition.tier().is_none_or(|tier| tier.readable().is_none())
             && !self.failed.contains_key(&partition.id)
-    }
-
-    /// Whether the disk may soon lack the space for a pass, which writes each new segment before it deletes the old ones.
-    fn must_free_space(&self, partition: &Partition) -> bool {
-        let segment_bytes = policy_of(partition).segment_bytes.min(partition.size_bytes());
-        self.disk.space.is_short() || !self.disk.space.has_room_for(segment_bytes.saturating_mul(2))
     }
 
     /// One pass: collects the keys of the dirty part, then rewrites all segments up to its end.
@@ -199,15 +193,6 @@ impl Cleaner {
     pub(crate) fn clean(&mut self, work: &PlannedPass) -> Result<(), PassError> {
         let began = Instant::now();
         let partition = &work.partition;
-        // Spared records were restored from the tier, and compaction is paused for them. `may_compact` lets a partition
-        // with such records through only to free space.
-        if partition.retention().has_spared_records() {
-            tracing::warn!(
-                partition = partition.name(),
-                "disk space is low: compacting restored records despite the pause"
-            );
-        }
-
         let from = work.closed.first().map_or(0, |s| s.base_offset);
         let transactions = Transactions::new(partition.compaction().aborted_between(from, work.plan.end));
         let (keys, keys_end) = self.keys(work, &transactions)?;

@@ -72,29 +72,16 @@ impl Retention<'_> {
         let expired = deletable(&retention, &stretches, now_ms)?;
         let is_verified = self.partition.disk.tier().is_some_and(|tier| tier.is_verified());
         let is_spared = self.has_spared_records();
-        let is_disk_short = self.partition.is_disk_short();
 
         // Under the lock of the deletion, so that the tier is not turned on in between.
         let mut state = self.partition.state();
         let limit = match state.log.tier() {
-            None if is_spared && !is_disk_short => return None,
+            None if is_spared => return None,
             Some(tier) if !is_verified => tier.start.min(expired),
             _ => state.log.deletable_end(self.partition.settings().topic.tier.is_enabled).min(expired),
         };
         let to = stretches.iter().map(|stretch| stretch.end_offset).take_while(|end| *end <= limit).last()?;
-        if self.partition.deleter().begin_deletion(&mut state, to) != Ok(true) {
-            return None;
-        }
-        let has_copy_in_tier = state.log.tier().is_some();
-        drop(state);
-
-        if is_spared && !has_copy_in_tier {
-            tracing::warn!(
-                partition = self.partition.name(),
-                "disk space is low: retention deletes restored records despite the pause, before offset {to}"
-            );
-        }
-        Some(to)
+        (self.partition.deleter().begin_deletion(&mut state, to) == Ok(true)).then_some(to)
     }
 
     /// The sections of this broker's log that have offsets from `offset` on. A section that begins earlier counts as 0 bytes,
