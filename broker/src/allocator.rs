@@ -17,6 +17,8 @@ use std::time::Duration;
 
 use mimalloc::MiMalloc;
 
+use crate::allocated;
+
 #[global_allocator]
 static ALLOCATOR: Allocator = Allocator;
 /// Blocks above this size get their own page. None does, unless the process uses much of its memory limit.
@@ -77,6 +79,7 @@ unsafe impl GlobalAlloc for Allocator {
     #[inline(always)]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         let size = layout.size();
+        allocated::add(size);
         let size = if needs_own_page(size) { OWN_PAGE_BYTES } else { size };
         if layout.align() <= BLOCK_ALIGNMENT {
             mi_malloc(size)
@@ -92,6 +95,7 @@ unsafe impl GlobalAlloc for Allocator {
 
     #[inline(always)]
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
+        allocated::add(layout.size());
         if !needs_own_page(layout.size()) {
             return unsafe { MiMalloc.alloc_zeroed(layout) };
         }
@@ -104,6 +108,7 @@ unsafe impl GlobalAlloc for Allocator {
 
     #[inline(always)]
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, new_size: usize) -> *mut u8 {
+        allocated::add(new_size);
         if !needs_own_page(new_size) {
             return unsafe { MiMalloc.realloc(block, layout, new_size) };
         }

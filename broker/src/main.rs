@@ -5,6 +5,7 @@
 #![cfg_attr(not(test), warn(clippy::too_many_lines, clippy::fn_params_excessive_bools, clippy::match_bool))]
 #![cfg_attr(not(test), warn(clippy::needless_for_each))]
 
+mod allocated;
 mod allocator;
 
 use std::io::Write;
@@ -215,6 +216,7 @@ fn run_broker(args: &BrokerArgs) -> Result<()> {
 
     let process = ProcessContext::current();
     let config = Config::load(args, &process)?;
+    allocated::report_if_requested().context("CHRONIK_TEST_ALLOCATED")?;
     allocator::limit_huge_pages();
     allocator::keep_freed_memory();
     if let Some(limit) = process.memory_limit {

@@ -73,6 +73,8 @@ enum Task {
     Lifecycle(failover::Args),
     /// Give three brokers with 512 MiB bursts of clients that need much memory.
     Memory(failover::Args),
+    /// Compare the costs of a broker at two sizes, and fill one with a memory limit until it refuses.
+    Growth(failover::Args),
     /// Measure the CPU time for compressed batches and for a backlog, for Chronik and Kafka.
     Cost(cost::Args),
     /// Build the older versions that `lifecycle` and `e2e` upgrade.
@@ -148,6 +150,7 @@ fn run(task: &Task) -> Result<()> {
         Task::Failover(args) => failover::run(&root, args),
         Task::Lifecycle(args) => lifecycle::run(&root, args),
         Task::Memory(args) => args.run(&root, "memory", Vec::new()),
+        Task::Growth(args) => args.run(&root, "growth", Vec::new()),
         Task::Cost(args) => cost::run(&root, args),
         Task::Versions => versions::build_all(&root),
         Task::Balance(args) => args.run(&root, "lifecycle", vec![("--part", "balance".into())]),

@@ -7,11 +7,12 @@ use anyhow::Result;
 use chronik_rig::workspace::{OPTIMISED, build_command, profile_of, program_path, succeed, target_dir};
 
 /// These mostly wait for other programs.
-const UNOPTIMISED: [&str; 7] = [
+const UNOPTIMISED: [&str; 8] = [
     "chronik-differential",
     "chronik-e2e",
     "chronik-e2e-client",
     "chronik-failover",
+    "chronik-growth",
     "chronik-lifecycle",
     "chronik-memory",
     "chronik-operator",

@@ -13,12 +13,13 @@ use chronik_store_tier::Location;
 use rustix::fs::Mode;
 
 /// The names of the broker's entries in the data and WAL directories, apart from numbered ones and `chronik.*`.
-const OWN_NAMES: [&str; 11] = [
+const OWN_NAMES: [&str; 12] = [
     "checkpoint",
     "clock.json",
     "fallback",
     "headers",
     "metadata",
+    "new-users",
     "probe",
     "set-aside",
     "topics",

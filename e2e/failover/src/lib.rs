@@ -1,8 +1,8 @@
 //! Three to five real brokers, each in a network namespace of its own, under load and under faults: killed, paused, cut off,
 //! restarted, drained, added and removed. What the clients saw is compared with the log at the end, and the replicas with each other.
 //!
-//! `lifecycle` runs such brokers under maintenance, and `memory` with little memory. `client` checks every record, also for the
-//! tests in Kubernetes. None of this is a stable interface.
+//! `lifecycle` runs such brokers under maintenance, and `memory` with little memory. `growth` compares their costs at two
+//! sizes. `client` checks every record, also for the tests in Kubernetes. None of this is a stable interface.
 
 mod admin;
 mod broker;
@@ -10,6 +10,7 @@ pub mod check;
 mod churn;
 pub mod client;
 mod cluster;
+pub mod growth;
 pub mod http;
 mod inject;
 pub mod launch;

@@ -38,6 +38,7 @@ pub static STEPS: [Step; 34] = [
     step("page", "the status page in a browser", Nightly, Main, &["build", "broker"], page),
     step("e2e", "operator, brokers and clients on a real Kubernetes", Push, Main, &["build", "broker", "versions"], e2e),
     step("clients", "Kafka's own clients, over restarts and deaths, theirs and the broker's", Push, Main, &["build", "broker"], clients),
+    step("growth", "costs grow no faster than the work, and a broker starts with all that it has accepted", Push, Main, &["build", "broker"], growth),
     step("lifecycle", "a cluster under load grows, shrinks, is upgraded and is balanced", Nightly, Main, &["build", "broker", "versions"], lifecycle),
     step("memory", "bursts of clients get no broker with 512 MiB killed", Nightly, Main, &["build", "broker"], memory),
 
@@ -242,6 +243,16 @@ fn lifecycle(shell: &Shell<'_>) -> Result<()> {
 /// Skips itself without root and cgroups, unless CHRONIK_E2E=required.
 fn memory(shell: &Shell<'_>) -> Result<()> {
     with_programs(shell, "memory", &["--minutes", "2", "--scale", "10", "--set", "chronik.worker.threads=64"])
+}
+
+/// Counting instructions needs valgrind, and an optimised broker.
+fn growth(shell: &Shell<'_>) -> Result<()> {
+    let options: &[&str] = match shell.level {
+        Push => &["--idle-seconds", "2", "--limit-mib", "128"],
+        Full => &["--idle-seconds", "2", "--limit-mib", "256", "--instructions"],
+        Nightly => &["--scale", "10"],
+    };
+    with_programs(shell, "growth", options)
 }
 
 fn definitions(shell: &Shell<'_>) -> Result<()> {
