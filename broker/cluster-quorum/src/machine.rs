@@ -12,7 +12,7 @@ use chronik_base_threads::lock;
 use chronik_cluster_peer::message::raft::{
     Applied, Batch, Entry, LogId, NodeId, SnapshotMeta, StoredMembership, TypeConfig,
 };
-use chronik_logic_data::metadata::{Changes, LocalConfig, MetadataImage, MetadataLimits};
+use chronik_logic_data::metadata::{Changes, LocalConfig, MetadataImage};
 use futures::{Stream, TryStreamExt};
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
@@ -194,7 +194,7 @@ impl Machine {
         // A new feature level makes a snapshot due. An older version cannot load it, and exits before it takes part in
         // the quorum.
         let is_upgrade = (1..next.feature_level()).contains(&self.shared.image().feature_level());
-        let count = if is_upgrade { MetadataLimits::DEFAULT.snapshot_every } else { records.len() as u64 };
+        let count = if is_upgrade { u64::from(u32::MAX) } else { records.len() as u64 };
         self.shared.unsaved_records.fetch_add(count, Ordering::Relaxed);
 
         self.applied = Some(entry.log_id);
@@ -278,7 +278,10 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
     type SnapshotData = Bytes;
 
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
-        let bytes = Bytes::from(snapshot::encode(&self.meta, &self.image).map_err(io::Error::other)?);
+        // With many partitions, this takes long enough to delay the quorum's heartbeats.
+        let (meta, image) = (self.meta.clone(), self.image.clone());
+        let encoded = tokio::task::spawn_blocking(move || snapshot::encode(&meta, &image)).await?;
+        let bytes = Bytes::from(encoded.map_err(io::Error::other)?);
         // This may wait for disk space, since the log still has all entries.
         write(self.dir.clone(), self.meta.clone(), bytes.clone(), OnFullDisk::Wait).await?;
         keep_newer(&self.current, &self.saved, &self.meta, &bytes);

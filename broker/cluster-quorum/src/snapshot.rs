@@ -19,6 +19,7 @@ use chronik_cluster_peer::message::raft::{SnapshotHeader, SnapshotMeta};
 use chronik_logic_data::metadata::record::MetadataError;
 use chronik_logic_data::metadata::{LocalConfig, MetadataImage, MetadataRecord};
 use chronik_logic_data::simulated_bug;
+use chronik_store_disk::capacity::is_disk_full;
 use chronik_store_disk::directory::durable;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
@@ -48,7 +49,7 @@ pub enum SnapshotError {
 
 impl SnapshotError {
     pub fn is_full_disk(&self) -> bool {
-        matches!(self, SnapshotError::Io { source, .. } if source.kind() == io::ErrorKind::StorageFull)
+        matches!(self, SnapshotError::Io { source, .. } if is_disk_full(source))
     }
 }
 

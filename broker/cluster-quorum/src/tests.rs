@@ -336,6 +336,25 @@ async fn errors_and_empty_changes_write_nothing() {
     store.shutdown().await;
 }
 
+/// The test and the quorum share one thread.
+#[tokio::test]
+async fn the_quorum_runs_while_a_decision_for_a_client_is_made() {
+    let store = MetadataStore::in_memory(local(), "c").await.unwrap();
+    let (began, mut has_begun) = tokio::sync::mpsc::unbounded_channel();
+    let (finish, may_finish) = std::sync::mpsc::channel();
+    let change = store.change_for_client(move |_| {
+        began.send(()).unwrap();
+        (vec![topic(1)], may_finish.recv_timeout(Duration::from_secs(30)))
+    });
+    let beside = async {
+        has_begun.recv().await;
+        finish.send(()).ok();
+    };
+    assert_eq!(tokio::join!(change, beside).0, Ok(Ok(())));
+    assert_eq!(store.image().topic_count(), 1);
+    store.shutdown().await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_decision_sees_the_one_before_and_publishers_see_all_in_order() {
     let store = MetadataStore::in_memory(local(), "c").await.unwrap();

@@ -1,14 +1,14 @@
 //! Runs a task for each partition that uses the tier and that this broker leads, until its leader epoch ends.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
-use chronik_base_protocol::ids::{BrokerId, LeaderEpoch, Offset, TopicIdPartition};
+use chronik_base_protocol::ids::{BrokerId, LeaderEpoch, Offset, TopicId, TopicIdPartition};
 use chronik_logic_controller::TierChange;
 use chronik_logic_data::internal_topics::INTERNAL_TOPICS;
-use chronik_logic_data::metadata::{Changes, Impairment, MetadataImage};
+use chronik_logic_data::metadata::{Changes, Impairment, MetadataImage, TopicImage};
 use chronik_logic_data::tier::{TierOp, TierState};
 use chronik_store_disk::partition::Partition;
 use chronik_store_disk::partition::tier::Uploadable;
@@ -58,64 +58,82 @@ pub(super) struct Backlog {
     pub bytes: u64,
 }
 
-/// The partitions that need a task: those that this broker leads, of topics that use the tier or still have a state in it.
-fn wanted(tier: &Tier, image: &MetadataImage) -> BTreeMap<TopicIdPartition, Leadership> {
-    let mut wanted = BTreeMap::new();
-    for topic in image.topics() {
-        if !topic.config.tier.is_enabled && image.tier().states_of(topic.id).next().is_none() {
-            continue;
-        }
+/// The partitions of a topic that need a task: those that this broker leads, if the topic uses the tier or still has a state in it.
+fn wanted(tier: &Tier, image: &MetadataImage, topic_id: TopicId) -> BTreeMap<TopicIdPartition, Leadership> {
+    let is_tiered = |topic: &&Arc<TopicImage>| {
+        topic.config.tier.is_enabled || image.tier().states_of(topic_id).next().is_some()
+    };
+    let Some(topic) = image.topic_by_id(topic_id).filter(is_tiered) else { return BTreeMap::new() };
 
-        let is_counted = topic.config.tier.has_recovery_point();
-        for (partition, p) in (0..).zip(&topic.partitions).filter(|(_, p)| p.leader == tier.broker_id) {
-            let id = TopicIdPartition { topic_id: topic.id, partition };
-            wanted.insert(id, Leadership { epoch: p.leader_epoch, is_counted });
-        }
-    }
-    wanted
+    let is_counted = topic.config.tier.has_recovery_point();
+    let led = (0..).zip(&topic.partitions).filter(|(_, p)| p.leader == tier.broker_id);
+    led.map(|(partition, p)| {
+        (TopicIdPartition { topic_id, partition }, Leadership { epoch: p.leader_epoch, is_counted })
+    })
+    .collect()
 }
 
-/// Whether [`wanted`] may have another result after these changes.
-fn may_change_wanted(image: &MetadataImage, changes: &Changes) -> bool {
-    let of_topics = [&changes.topics_created, &changes.topics_deleted, &changes.topic_configs_changed];
-    let is_removed = |id| !image.tier().states.contains_key(id);
-    of_topics.iter().any(|topics| !topics.is_empty())
-        || !changes.partitions_created.is_empty()
-        || !changes.partitions_changed.is_empty()
-        || changes.tiers_changed.iter().any(is_removed)
+/// The topics for which [`wanted`] may have another result after these changes.
+fn changed_topics(image: &MetadataImage, changes: &Changes) -> impl Iterator<Item = TopicId> {
+    let topics =
+        changes.topics_created.iter().chain(&changes.topics_deleted).chain(&changes.topic_configs_changed);
+    // A topic that does not use the tier any more can get a state from its last upload, and loses it later.
+    let depends_on_state = |id: &&TopicIdPartition| {
+        image.topic_by_id(id.topic_id).is_some_and(|topic| !topic.config.tier.is_enabled)
+    };
+    let states = changes.tiers_changed.iter().filter(depends_on_state);
+    let partitions = changes.partitions_created.iter().chain(&changes.partitions_changed).chain(states);
+    topics.map(|topic| topic.id).chain(partitions.map(|id| id.topic_id))
 }
 
 /// Starts and ends the partitions' tasks as the metadata changes. Runs until it is aborted.
 pub(super) async fn supervise(tier: Arc<Tier>) {
-    let changed = Arc::new(Notify::new());
-    let notify = changed.clone();
-    tier.metadata.subscribe(Box::new(move |image, changes: &Changes| {
-        if may_change_wanted(image, changes) {
-            notify.notify_one();
+    let changed: Arc<(Mutex<BTreeSet<TopicId>>, Notify)> = Arc::default();
+    // The subscription outlives this task.
+    let weak = Arc::downgrade(&changed);
+    let first = tier.metadata.subscribe(Box::new(move |image, changes: &Changes| {
+        let Some(changed) = weak.upgrade() else { return };
+        let mut topics = lock(&changed.0);
+        topics.extend(changed_topics(image, changes));
+        if !topics.is_empty() {
+            changed.1.notify_one();
         }
     }));
+    let (changed_topics, notify) = &*changed;
+    lock(changed_topics).extend(first.topics().map(|topic| topic.id));
 
     let mut tasks = JoinSet::new();
     let mut running: BTreeMap<TopicIdPartition, (Leadership, AbortHandle)> = BTreeMap::new();
     loop {
+        let topics = std::mem::take(&mut *lock(changed_topics));
         let image = tier.metadata.image();
         // The image may be ahead of the partitions.
         tier.metadata.reached(image.offset()).await;
 
-        let wanted = wanted(&tier, &image);
-        for (id, (_, task)) in running.extract_if(.., |id, (known, _)| wanted.get(id) != Some(known)) {
-            task.abort();
-            lock(&tier.led).remove(&id);
-        }
-        for (id, leadership) in wanted {
-            let Some(partition) = tier.logs.get(id).filter(|_| !running.contains_key(&id)) else { continue };
-            let led = Arc::new(PartitionLeader::new(tier.clone(), partition, leadership));
-            lock(&tier.led).insert(id, led.clone());
-            running.insert(id, (leadership, tasks.spawn(led.run())));
+        for topic_id in topics {
+            let wanted = wanted(&tier, &image, topic_id);
+            let of_topic = TopicIdPartition { topic_id, partition: 0 }..=TopicIdPartition {
+                topic_id,
+                partition: i32::MAX,
+            };
+            for (id, (_, task)) in
+                running.extract_if(of_topic, |id, (known, _)| wanted.get(id) != Some(known))
+            {
+                task.abort();
+                lock(&tier.led).remove(&id);
+            }
+            for (id, leadership) in wanted {
+                let Some(partition) = tier.logs.get(id).filter(|_| !running.contains_key(&id)) else {
+                    continue;
+                };
+                let led = Arc::new(PartitionLeader::new(tier.clone(), partition, leadership));
+                lock(&tier.led).insert(id, led.clone());
+                running.insert(id, (leadership, tasks.spawn(led.run())));
+            }
         }
         while tasks.try_join_next().is_some() {}
 
-        changed.notified().await;
+        notify.notified().await;
         sleep(PAUSE).await;
     }
 }

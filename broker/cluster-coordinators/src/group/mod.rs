@@ -83,7 +83,7 @@ impl Machine for Shard {
     fn is_slow(&self, work: &Work<Shard>) -> bool {
         match work {
             Work::Call(call, _) => call.may_be_slow(),
-            Work::Metadata(image) => self.has_deleted_topics(image),
+            Work::Metadata(image) => self.may_have_deleted_topics(image),
             // Most shards of a small cluster are empty.
             Work::Loaded | Work::Tick | Work::Inspect(_) => self.memory_bytes() > 0,
         }

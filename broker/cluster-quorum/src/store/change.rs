@@ -4,8 +4,10 @@
 //! The lock `deciding` is held from reading the image until the decision is applied. Its value is the Raft term of this
 //! broker's last write, if that has succeeded: in that term, the image is known to contain all earlier entries.
 
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use chronik_base_threads::lock;
 use chronik_cluster_peer::message::raft::{Applied, Batch, TypeConfig};
 use chronik_logic_controller::ControllerError;
 use chronik_logic_data::metadata::{MetadataDelta, MetadataImage, MetadataRecord, batches};
@@ -40,11 +42,33 @@ impl MetadataStore {
         self.change_at(decide).await.map(|(outcome, _)| outcome)
     }
 
+    /// Like [`MetadataStore::change`], but calls `decide` on a thread that may block. However long a client's request makes it
+    /// take, the quorum's heartbeats continue.
+    pub async fn change_for_client<T: Send + 'static>(
+        &self,
+        decide: impl FnMut(&MetadataImage) -> (Vec<MetadataRecord>, T) + Send + 'static,
+    ) -> Result<T, ControllerError> {
+        let decide = Arc::new(Mutex::new(decide));
+        let on_other_thread = |image: Arc<MetadataImage>| {
+            let decide = decide.clone();
+            let decided = tokio::task::spawn_blocking(move || lock(&decide)(&image));
+            async { decided.await.map_err(|_| stopping()) }
+        };
+        self.decide_and_write(on_other_thread).await.map(|(outcome, _)| outcome)
+    }
+
     /// Like [`MetadataStore::change`]. Also returns the offset of the metadata log from which the outcome holds:
     /// that of the last written batch, or that of the image if nothing was written.
     pub(super) async fn change_at<T>(
         &self,
         mut decide: impl FnMut(&MetadataImage) -> Result<(Vec<MetadataRecord>, T), ControllerError>,
+    ) -> Result<(T, u64), ControllerError> {
+        self.decide_and_write(|image| std::future::ready(decide(&image))).await
+    }
+
+    async fn decide_and_write<T, F: Future<Output = Result<(Vec<MetadataRecord>, T), ControllerError>>>(
+        &self,
+        mut decide: impl FnMut(Arc<MetadataImage>) -> F,
     ) -> Result<(T, u64), ControllerError> {
         loop {
             let deciding = self.deciding.clone().lock_owned().await;
@@ -63,7 +87,7 @@ impl MetadataStore {
             };
 
             let image = self.image_with_usage();
-            let (records, outcome) = match decide(&image) {
+            let (records, outcome) = match decide(image.clone()).await {
                 Ok((records, outcome)) if !records.is_empty() => (records, outcome),
                 unwritten => {
                     // A controller that was cut off may not know yet that others have decided since. A write would reveal
@@ -173,7 +197,9 @@ impl MetadataStore {
             if is_short_of_files && let Some(snapshot) = snapshot {
                 self.raft.trigger().purge_log(snapshot.index).await?;
             }
-            if is_short_of_files || self.shared.unsaved_records() >= self.snapshot_every {
+            // A snapshot has a record for each partition. It is worth writing only if it saves the replay of more than that.
+            let records_max = self.snapshot_every.max(self.image().replica_counts().partitions() as u64 * 2);
+            if is_short_of_files || self.shared.unsaved_records() >= records_max {
                 self.raft.trigger().snapshot().await?;
             }
             Ok::<_, Fatal<TypeConfig>>(())

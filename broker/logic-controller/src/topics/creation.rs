@@ -102,7 +102,7 @@ impl Creation<'_> {
         let (records, mut created) = create_topic(self.before, &self.image, topic, fresh_id)?;
         let capacity = match self.capacity.with(&records) {
             // Groups and transactions must work in a full cluster, too.
-            Err(_) if INTERNAL_TOPICS.contains(&topic.name.as_str()) => self.capacity,
+            Err(_) if INTERNAL_TOPICS.contains(&topic.name.as_str()) => self.capacity.clone(),
             result => result?,
         };
         let next = after(&self.image, &records)?;

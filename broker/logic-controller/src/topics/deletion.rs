@@ -39,6 +39,7 @@ pub fn delete_topics_within(
     admit: Admit<'_>,
 ) -> (Vec<MetadataRecord>, Vec<DeletedTopic>) {
     let repeated = repeated(topics.iter());
+    let requested = BTreeSet::from_iter(topics);
     let mut answered = BTreeSet::new();
     let mut records = Vec::new();
 
@@ -54,7 +55,7 @@ pub fn delete_topics_within(
         let result = match (found, topic) {
             (_, TopicRef::Name(_)) if repeated.contains(topic) => duplicate(),
             (_, TopicRef::Id(_)) if repeated.contains(topic) => invalid("Duplicate topic id."),
-            (Some(found), TopicRef::Name(_)) if topics.contains(&TopicRef::Id(found.id)) => {
+            (Some(found), TopicRef::Name(_)) if requested.contains(&TopicRef::Id(found.id)) => {
                 id = Some(found.id);
                 invalid("The provided topic name maps to an ID that was already supplied.")
             }

@@ -26,15 +26,20 @@ pub fn check_topic_name(name: &str) -> Result<(), ControllerError> {
 }
 
 /// Finds a topic whose name differs from this one only in '.' and '_', since both would have the same metric names.
+///
+/// The topics are sorted by name, so this tries both characters at each such place, as long as some topic begins like that.
 fn collision<'a>(image: &'a MetadataImage, name: &str) -> Option<&'a TopicImage> {
-    let plain = |name: &str| name.replace('.', "_");
-    let ambiguous = |name: &str| name.contains(['.', '_']);
-    if !ambiguous(name) {
-        return None;
+    let mut parts = name.split(['.', '_']);
+    let mut beginnings = vec![parts.next()?.to_string()];
+    for part in parts {
+        let longer = beginnings
+            .iter()
+            .flat_map(|begun| ['.', '_'].map(|separator| format!("{begun}{separator}{part}")));
+        let is_used =
+            |begun: &String| image.topics_from(begun).next().is_some_and(|next| next.name.starts_with(begun));
+        beginnings = longer.filter(is_used).collect();
     }
-    let wanted = plain(name);
-    let same = |t: &&std::sync::Arc<TopicImage>| t.name.len() == name.len() && plain(&t.name) == wanted;
-    image.topics().find(same).map(|t| &**t)
+    beginnings.iter().find_map(|other| Some(&**image.topic(other)?))
 }
 
 /// The name may collide only with topics that existed `before` the request, not with others in the same request, as
@@ -53,4 +58,26 @@ pub(crate) fn check_new_name(
         return reject(ResponseError::InvalidTopicException, message);
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::testing::{apply, brokers, ids, topic};
+    use crate::{Intent, create_topics};
+
+    proptest! {
+        #[test]
+        fn the_search_finds_a_collision_if_there_is_one(
+            existing in prop::collection::btree_set("a[ab._]{0,4}", 0..30),
+            name in "a[ab._]{0,4}",
+        ) {
+            let topics: Vec<_> = existing.iter().map(|name| topic(name, 1)).collect();
+            let image = apply(&brokers(1), &create_topics(&brokers(1), &topics, Intent::Apply, &mut ids(1)).0);
+            let expected = existing.iter().find(|other| other.replace('.', "_") == name.replace('.', "_"));
+            prop_assert_eq!(collision(&image, &name).map(|found| &*found.name), expected.map(String::as_str));
+        }
+    }
 }

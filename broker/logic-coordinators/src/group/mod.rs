@@ -252,18 +252,18 @@ impl Shard {
         self.groups.memory_bytes() + self.offsets.memory_bytes() + self.last_rebalances.memory_bytes()
     }
 
-    /// Whether [`Shard::metadata`] would have to visit all offsets.
-    pub fn has_deleted_topics(&self, image: &MetadataImage) -> bool {
-        self.offsets.has_deleted_topics(image)
+    /// Whether [`Shard::metadata`] would have to visit all groups.
+    pub fn may_have_deleted_topics(&self, image: &MetadataImage) -> bool {
+        self.offsets.may_have_deleted_topics(&self.image, image)
     }
 
     /// Sets the current metadata: topics and group settings. Must be called before anything is replayed, and after each
     /// change. Removes the offsets of deleted topics.
     pub fn metadata(&mut self, now: impl Into<Now>, image: Arc<MetadataImage>) -> Step {
-        self.image = image;
+        let before = std::mem::replace(&mut self.image, image);
         let mut ctx = Context::new(now.into(), &self.config, &self.image, &mut self.timers);
-        if self.offsets.has_deleted_topics(ctx.image) {
-            self.offsets.delete_topics(&mut ctx);
+        if self.offsets.may_have_deleted_topics(&before, ctx.image) {
+            self.offsets.delete_topics_since(&mut ctx, &before);
         }
         ctx.step
     }

@@ -196,8 +196,11 @@ impl Shard {
 
     /// Sets the current metadata, and removes the states of deleted topics.
     pub fn metadata(&mut self, image: Arc<MetadataImage>) {
+        let removed = image.topics_removed_since(&self.image);
         self.image = image;
-        self.remove_deleted_topics();
+        if removed.is_none_or(|removed| removed.iter().any(|(id, _)| self.topics.contains_key(id))) {
+            self.remove_deleted_topics();
+        }
     }
 
     /// Removes the states of topics that no longer exist. To be called after loading.

@@ -277,8 +277,33 @@ impl<'a> MetadataDelta<'a> {
         for id in topics_touched {
             changes.compare_topic(base.topic_by_id(id), next.topic_by_id(id));
         }
+        count_replicas(base, &mut next, &changes);
         (next, changes)
     }
+}
+
+/// Updates the counts of `next`, which are still those of `base`.
+fn count_replicas(base: &MetadataImage, next: &mut MetadataImage, changes: &Changes) {
+    let mut counts = next.replica_counts.clone();
+    for partition in changes.topics_deleted.iter().flat_map(|topic| &topic.partitions) {
+        Arc::make_mut(&mut counts).remove(partition);
+    }
+    for partition in changes.topics_created.iter().flat_map(|topic| &topic.partitions) {
+        Arc::make_mut(&mut counts).add(partition.original());
+    }
+
+    for id in changes.partitions_created.iter().chain(&changes.partitions_changed) {
+        let before = base.partition(*id);
+        let Some(after) = next.partition(*id).map(PartitionImage::original) else { continue };
+        if before.map(PartitionImage::original) != Some(after) {
+            let counts = Arc::make_mut(&mut counts);
+            if let Some(before) = before {
+                counts.remove(before);
+            }
+            counts.add(after);
+        }
+    }
+    next.replica_counts = counts;
 }
 
 /// Records about the whole cluster.
@@ -456,6 +481,7 @@ impl MetadataDelta<'_> {
             is_expired: false,
         });
 
+        self.next.removed_topics.push(id, name.clone());
         self.next.topic_names.remove_mut(&id);
         self.next.topics.remove_mut(&name);
         self.next.wanted_replicas.remove_mut(&id);

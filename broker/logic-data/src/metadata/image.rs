@@ -21,6 +21,8 @@ use super::record::{
     ConfigResource, DiskStart, Impairment, Lease, Listener, LogDir, Maintenance, MetadataError,
     MetadataRecord, Reassignment,
 };
+use super::removed_topics::RemovedTopics;
+use super::replica_counts::ReplicaCounts;
 use super::tier::TierImage;
 use crate::balance::Usage;
 use crate::flow::profile::{self, WalProfile};
@@ -208,6 +210,8 @@ pub struct MetadataImage {
     pub(super) disk_starts: Arc<BTreeMap<DiskUuid, DiskStart>>,
     pub(super) topics: RedBlackTreeMapSync<Arc<str>, Arc<TopicImage>>,
     pub(super) topic_names: RedBlackTreeMapSync<TopicId, Arc<str>>,
+    pub(super) replica_counts: Arc<ReplicaCounts>,
+    pub(super) removed_topics: RemovedTopics,
     pub(super) configs: RedBlackTreeMapSync<ConfigResource, Arc<ConfigMap>>,
     /// Built-in and user-defined profiles.
     pub(super) wal_profiles: Arc<BTreeMap<Arc<str>, Arc<WalProfile>>>,
@@ -242,6 +246,8 @@ impl MetadataImage {
             disk_starts: Arc::default(),
             topics: RedBlackTreeMapSync::new_sync(),
             topic_names: RedBlackTreeMapSync::new_sync(),
+            replica_counts: Arc::default(),
+            removed_topics: RemovedTopics::default(),
             configs: RedBlackTreeMapSync::new_sync(),
             wal_profiles: Arc::new(built_in.map(|(n, (p, _))| (Arc::from(n), Arc::new(p))).collect()),
             next_producer_id: ProducerId(0),
@@ -396,6 +402,16 @@ impl MetadataImage {
 
     pub fn topic_count(&self) -> usize {
         self.topics.size()
+    }
+
+    pub fn replica_counts(&self) -> &ReplicaCounts {
+        &self.replica_counts
+    }
+
+    /// The ids and names of the topics that were removed since an `earlier` image. `None` if that is not known, as after a
+    /// snapshot: any topic may be gone then.
+    pub fn topics_removed_since(&self, earlier: &MetadataImage) -> Option<Vec<(TopicId, Arc<str>)>> {
+        self.removed_topics.since(&earlier.removed_topics)
     }
 
     /// The settings of the resource itself, without defaults.

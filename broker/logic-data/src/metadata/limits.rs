@@ -6,7 +6,7 @@ pub struct MetadataLimits {
     /// Large enough for the largest batch of metadata records: the registration of a broker that leads some hundred thousand
     /// partitions.
     pub file_bytes: u64,
-    /// A snapshot is taken after this many records.
+    /// A snapshot is taken after this many records, or after two for each partition if that is more.
     pub snapshot_every: u64,
 }
 

@@ -13,6 +13,8 @@ pub mod image;
 mod limits;
 pub mod link;
 pub mod record;
+mod removed_topics;
+mod replica_counts;
 pub mod testing;
 pub mod tier;
 
@@ -27,3 +29,4 @@ pub use record::{
     ConfigResource, DiskStart, Impairment, Lease, Listener, LogDir, Maintenance, MetadataRecord,
     Reassignment, SecurityProtocol,
 };
+pub use replica_counts::ReplicaCounts;

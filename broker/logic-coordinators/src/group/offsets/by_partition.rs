@@ -49,6 +49,12 @@ impl<T: Allocated> ByPartition<T> {
         self.groups.iter()
     }
 
+    /// The groups and partitions that have a value in this topic.
+    pub fn of_topic(&self, topic: &StrBytes) -> impl Iterator<Item = (StrBytes, i32)> {
+        let found = self.groups.iter().filter_map(|(group, topics)| Some((group, topics.get(topic)?)));
+        found.flat_map(|(group, partitions)| partitions.keys().map(|partition| (group.clone(), *partition)))
+    }
+
     pub fn count(&self) -> usize {
         self.groups.values().flat_map(BTreeMap::values).map(BTreeMap::len).sum()
     }

@@ -20,6 +20,9 @@ use super::context::{Context, own};
 use super::record::{self, OffsetValue};
 pub use copy::GroupPartitions;
 
+/// The offsets of up to this many deleted topics are looked up in each group. For more, one pass over all offsets is cheaper.
+const SEARCHED_TOPICS_MAX: usize = 16;
+
 /// A committed offset.
 #[derive(Clone, Debug)]
 pub(super) struct Committed {
@@ -221,9 +224,32 @@ impl Offsets {
         self.delete(ctx, group, deleted);
     }
 
-    /// Whether a topic that had offsets was deleted.
-    pub fn has_deleted_topics(&self, image: &MetadataImage) -> bool {
-        self.topics.iter().any(|id| image.topic_by_id(*id).is_none())
+    /// Whether a topic that has offsets may have been deleted between two images. That costs nothing for the other topics.
+    pub fn may_have_deleted_topics(&self, before: &MetadataImage, image: &MetadataImage) -> bool {
+        match image.topics_removed_since(before) {
+            Some(removed) => removed.iter().any(|(id, _)| self.topics.contains(id)),
+            None => !self.topics.is_empty(),
+        }
+    }
+
+    /// Like [`Offsets::delete_topics`], for the topics that were deleted since the image `before`.
+    pub fn delete_topics_since(&mut self, ctx: &mut Context<'_>, before: &MetadataImage) {
+        let removed =
+            ctx.image.topics_removed_since(before).filter(|removed| removed.len() <= SEARCHED_TOPICS_MAX);
+        let Some(removed) = removed else { return self.delete_topics(ctx) };
+
+        for (id, name) in removed {
+            if !self.topics.remove(&id) {
+                continue;
+            }
+            // Offsets are stored under the topic's name. None can be for a new topic of that name yet.
+            let topic = StrBytes::from_string(name.to_string());
+            let places: BTreeSet<_> =
+                self.committed.of_topic(&topic).chain(self.pending.of_topic(&topic)).collect();
+            for (group, partition) in places {
+                self.delete(ctx, &group, [(topic.clone(), partition)]);
+            }
+        }
     }
 
     /// Like [`Offsets::delete`], for all offsets of topics that were deleted, even if their names are in use again.

@@ -1,3 +1,4 @@
+use chronik_logic_data::metadata::{MetadataDelta, MetadataRecord};
 use kafka_protocol::error::ResponseError as Error;
 use kafka_protocol::messages::offset_delete_request::{
     OffsetDeleteRequestPartition, OffsetDeleteRequestTopic,
@@ -230,6 +231,30 @@ fn the_offsets_of_a_deleted_topic_are_deleted() {
     fixture.set_topics(&[("u", 1)]);
     assert_eq!(fixture.records.len() - before, 3);
     assert!(fixture.records[before..].iter().all(|record| record.value.is_none()));
+    assert_eq!(fixture.offsets(), [("u".to_string(), 0, 3)]);
+}
+
+#[test]
+fn a_change_of_the_metadata_concerns_only_the_offsets_of_the_topics_that_it_removes() {
+    let mut fixture = Fixture::with_topics(&[("t", 2), ("u", 1), ("unread", 1)]);
+    fixture.commit_without_member("t", &[(0, 1)]);
+    fixture.txn_commit_without_member(5, "t", &[(1, 2)]);
+    fixture.commit_without_member("u", &[(0, 3)]);
+
+    for (name, tombstones) in [("unread", 0), ("t", 2)] {
+        let mut delta = MetadataDelta::new(&fixture.image);
+        delta
+            .replay(&MetadataRecord::RemoveTopic { topic_id: fixture.image.topic(name).unwrap().id })
+            .unwrap();
+        fixture.image = delta.finish(fixture.image.offset() + 1).0.into();
+        assert_eq!(fixture.shard.may_have_deleted_topics(&fixture.image), tombstones > 0);
+
+        let before = fixture.records.len();
+        let step = fixture.shard.metadata(fixture.now_ms, fixture.image.clone());
+        fixture.take(step);
+        assert_eq!(fixture.records.len() - before, tombstones);
+    }
+    fixture.end(5, true);
     assert_eq!(fixture.offsets(), [("u".to_string(), 0, 3)]);
 }
 

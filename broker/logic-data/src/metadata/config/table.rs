@@ -511,8 +511,9 @@ pub const BROKER_SETTINGS: [BrokerSetting; 145] = [
         default: "100000",
         update: Update::Dynamic,
         check: Check::Number { min: 1, max: i32::MAX as i64 },
-        doc: "The maximum number of partition replicas per broker, averaged over the cluster. Requests for new topics \
-              or partitions beyond this limit are refused. Internal topics and existing partitions are not affected. \
+        doc: "The maximum number of partition replicas per broker, averaged over the cluster. A single broker may have \
+              a quarter more. Requests for new topics or partitions beyond this limit are refused. Internal topics and \
+              existing partitions are not affected. A small memory limit lowers the default. \
               If brokers have different values, that of the active controller applies.",
     },
     BrokerSetting {
