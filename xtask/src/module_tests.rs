@@ -15,6 +15,8 @@ type Name = Vec<String>;
 type Sources = BTreeMap<Name, String>;
 
 static COMMENT: LazyLock<Regex> = LazyLock::new(|| Regex::new("//.*").unwrap());
+static TESTS: LazyLock<Regex> =
+    LazyLock::new(|| Regex::new(r"#\[cfg\(test\)\]\n(pub\(crate\) )?mod tests \{").unwrap());
 static USE: LazyLock<Regex> = LazyLock::new(|| Regex::new(r"\buse ([^;]+);").unwrap());
 static PATH: LazyLock<Regex> = LazyLock::new(|| Regex::new(r"\b(crate|super)(::\w+)+").unwrap());
 
@@ -61,7 +63,7 @@ fn resolve(sources: &Sources, module: &[String], path: &str) -> Option<Name> {
 fn uses(sources: &Sources) -> Vec<(&Name, Name)> {
     let (mut all, mut origins) = (Vec::new(), BTreeMap::new());
     for (module, text) in sources {
-        let code = COMMENT.replace_all(text.split("#[cfg(test)]\nmod tests {").next().unwrap(), "");
+        let code = COMMENT.replace_all(TESTS.split(text).next().unwrap(), "");
         for path in USE.captures_iter(&code).flat_map(|found| expand(&found[1])) {
             let Some(used) = resolve(sources, module, &path) else { continue };
             origins.extend(
