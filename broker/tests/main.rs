@@ -11,6 +11,7 @@ mod crashes;
 mod defaults;
 mod descriptors;
 mod dev_cluster;
+mod disk_quota;
 mod group_offsets;
 mod groups;
 mod health;

@@ -138,6 +138,7 @@ mod tests {
             "crash",
             "e2e",
             "clients",
+            "growth",
             "unit",
             "long",
             "lints",

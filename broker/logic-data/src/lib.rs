@@ -29,6 +29,7 @@ pub mod outdated_offsets;
 pub mod pattern;
 pub mod planted;
 pub mod properties;
+pub mod queues;
 pub mod replication;
 pub mod reports;
 pub mod scrub;

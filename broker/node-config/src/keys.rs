@@ -589,8 +589,8 @@ static OWN: &[Key] = &[
         "2147483648",
         int(MIB, 1024 * GIB, |c, n| c.producer_memory_bytes = n as usize),
         "The memory for the state of idempotent producers, in bytes. A producer takes 1 KiB for each partition to \
-         which it writes. When the memory is used up, the partitions with the most producers forget the producers that \
-         have been idle longest. A retry from a forgotten producer is not recognized as a duplicate.",
+         which it writes. Producers that have been idle for five minutes are forgotten when the memory is needed. If the others fill it, \
+         new producers get NOT_ENOUGH_REPLICAS, and retry.",
     ),
     key(
         "chronik.request.memory.bytes",

@@ -447,7 +447,7 @@ impl Config {
 
         // Connections with TLS take more memory.
         if let Some(limit) = process.memory_limit {
-            memory::fit_connections(config, &mut values, limit);
+            memory::fit_counts(config, &mut values, limit);
         }
         authentication::load(config, &mut values, &mut errors);
 

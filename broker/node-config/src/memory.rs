@@ -1,5 +1,5 @@
-//! Sizes the large buffers and the number of connections by the memory limit of the broker's container, and the
-//! write-ahead log by its cache and its disk.
+//! Sizes the large buffers and the numbers of connections and partitions by the memory limit of the broker's container, and
+//! the write-ahead log by its cache and its disk.
 
 use std::fs;
 use std::path::Path;
@@ -36,6 +36,11 @@ const CONNECTIONS_DIVISOR: u64 = 4;
 /// About what a connection keeps between its requests.
 const CONNECTION_BYTES: u64 = 16 << 10;
 const TLS_CONNECTION_BYTES: u64 = 32 << 10;
+const PARTITIONS: &str = "chronik.partitions.per.broker.max";
+/// Unless their number is set, the replicas of partitions take at most this part of the memory limit.
+const PARTITIONS_DIVISOR: u64 = 4;
+/// What a replica takes at the peak of a start, if it has records and a topic of its own. `cargo xtask growth` checks this.
+const PARTITION_BYTES: u64 = 8 << 10;
 const WAL_SIZE: &str = "chronik.wal.size.bytes";
 /// The segment writer delays writing to segments for at most a quarter of the write-ahead log.
 const WAL_PER_CACHE: u64 = 4;
@@ -95,15 +100,20 @@ pub(super) fn fit(config: &mut Config, values: &mut Values, limit: u64) {
     }
 }
 
-/// Lowers `max.connections` to what fits into `limit`, unless it was set.
-pub(super) fn fit_connections(config: &mut Config, values: &mut Values, limit: u64) {
-    let Some(key) = find(CONNECTIONS).filter(|_| !values.set.contains_key(CONNECTIONS)) else { return };
-    let bytes = if config.tls.clients.is_empty() { CONNECTION_BYTES } else { TLS_CONNECTION_BYTES };
-    let fitting = limit / CONNECTIONS_DIVISOR / bytes;
-
-    let is_lower = key.default.parse().is_ok_and(|default: u64| fitting < default);
-    if is_lower && key.apply(config, &fitting.to_string()).is_ok() {
-        values.set.insert(CONNECTIONS.to_string(), (fitting.to_string(), Source::MemoryLimit));
+/// Lowers the numbers of connections and partitions to what fits into `limit`, unless they were set.
+pub(super) fn fit_counts(config: &mut Config, values: &mut Values, limit: u64) {
+    let connection_bytes =
+        if config.tls.clients.is_empty() { CONNECTION_BYTES } else { TLS_CONNECTION_BYTES };
+    let counts = [
+        (CONNECTIONS, limit / CONNECTIONS_DIVISOR / connection_bytes),
+        (PARTITIONS, limit / PARTITIONS_DIVISOR / PARTITION_BYTES),
+    ];
+    for (name, fitting) in counts {
+        let Some(key) = find(name).filter(|_| !values.set.contains_key(name)) else { continue };
+        let is_lower = key.default.parse().is_ok_and(|default: u64| fitting < default);
+        if is_lower && key.apply(config, &fitting.to_string()).is_ok() {
+            values.set.insert(name.to_string(), (fitting.to_string(), Source::MemoryLimit));
+        }
     }
 }
 
@@ -164,6 +174,14 @@ mod tests {
         assert_eq!(connections(512, &[]).as_deref(), Some("8192"));
         assert_eq!(connections(512, &["max.connections=9000"]).as_deref(), Some("9000"));
         assert_eq!(connections(1024, &[]), None);
+    }
+
+    #[test]
+    fn a_small_limit_allows_fewer_partitions_unless_they_are_set() {
+        let partitions = |limit_mib, set| load(limit_mib, set).local().settings.get(PARTITIONS).cloned();
+        assert_eq!(partitions(512, &[]).as_deref(), Some("16384"));
+        assert_eq!(partitions(512, &["chronik.partitions.per.broker.max=50000"]).as_deref(), Some("50000"));
+        assert_eq!(partitions(4096, &[]), None);
     }
 
     #[test]

@@ -3,13 +3,15 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use chronik_logic_data::log::ProducerBudget;
 use chronik_logic_data::metadata::config::settings;
 use chronik_server_kafka::broker::Broker;
 use chronik_store_disk::handle::Logs;
 use chronik_store_disk::logs::LogManager;
 
 const CHECK_EVERY: Duration = Duration::from_millis(250);
+/// While the budget stays nearly full, the search for idle producers takes at most this part of the time.
+const SEARCH_PART: u32 = 20;
+const SEARCH_PAUSE_MIN: Duration = Duration::from_secs(1);
 const WARN_EVERY: Duration = Duration::from_secs(60);
 
 /// Removes the state of inactive idempotent producers. Runs until dropped.
@@ -25,29 +27,41 @@ pub(super) async fn expire(logs: Arc<LogManager>, broker: Arc<Broker>) {
     }
 }
 
-/// Keeps the state within `memory_bytes`. Runs until dropped.
-pub(super) async fn limit(logs: Arc<LogManager>, memory_bytes: usize) {
-    let budget = ProducerBudget::of_bytes(memory_bytes);
-    let mut checked = 0;
-    let mut warned: Option<Instant> = None;
+/// Keeps the state within its budget, and logs what that costs the clients. Runs until dropped.
+pub(super) async fn limit(logs: Arc<LogManager>) {
+    let started = Instant::now();
+    let mut next_search = started;
+    let mut next_warning = started;
+    let mut forgotten = 0;
     loop {
         tokio::time::sleep(CHECK_EVERY).await;
-        let written = logs.disk.wal.delivered().0;
-        if written < checked + ProducerBudget::CHECK_EVERY_BYTES {
+        let memory = &logs.disk.producers;
+        let began = Instant::now();
+        if memory.is_above_hard_limit() || (memory.is_nearly_full() && began >= next_search) {
+            let logs = logs.clone();
+            let uptime_ms = i64::try_from(started.elapsed().as_millis()).unwrap_or(i64::MAX);
+            let search = tokio::task::spawn_blocking(move || {
+                logs.forget_idle_producers(&logs.clock().now(), uptime_ms);
+                logs.enforce_producer_limit()
+            });
+            forgotten += search.await.unwrap_or(0);
+            next_search = began + SEARCH_PAUSE_MIN.max(began.elapsed() * SEARCH_PART);
+        }
+
+        if began < next_warning {
             continue;
         }
-        checked = written;
-
-        let logs = logs.clone();
-        if let Ok(Some(limit)) = tokio::task::spawn_blocking(move || logs.limit_producers(budget)).await
-            && warned.is_none_or(|at| at.elapsed() >= WARN_EVERY)
-        {
-            warned = Some(Instant::now());
+        if let Some(why) = memory.take_refusal() {
+            tracing::warn!("new idempotent producers have to wait: {why}");
+            next_warning = began + WARN_EVERY;
+        }
+        if forgotten > 0 {
             tracing::warn!(
-                "too many idempotent producers for chronik.producer.memory.bytes={memory_bytes}: partitions \
-                 keep the {limit} most recent ones, and would store a retried batch of an evicted producer \
-                 twice. Reuse producers, or raise the setting"
+                forgotten = std::mem::take(&mut forgotten),
+                "followers or links have more idempotent producers than fit into chronik.producer.memory.bytes, and \
+                 forget the oldest ones. After a change of the leader, a retry of such a producer would be stored twice"
             );
+            next_warning = began + WARN_EVERY;
         }
     }
 }

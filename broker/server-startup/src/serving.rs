@@ -55,7 +55,7 @@ impl Serving {
         tasks.spawn(logs.repair());
         tasks.spawn(broker.balance.clone().run());
         tasks.spawn(producers::expire(logs.clone(), broker.clone()));
-        tasks.spawn(producers::limit(logs.clone(), broker.config.producer_memory_bytes));
+        tasks.spawn(producers::limit(logs.clone()));
         tasks.spawn(crate::clocks::compare(broker.clone()));
         tasks.spawn(set_aside::watch(broker.clone()));
         tasks.spawn(logs.clock().clone().watch(broker.config.data_dir.clone()));

@@ -32,3 +32,8 @@ pub fn file_system_id(dir: &Path) -> Option<String> {
     let kernel = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
     Some(format!("{}/{}", kernel.trim(), std::fs::metadata(dir).ok()?.dev()))
 }
+
+/// Whether a write has failed for lack of space: on the disk, or within a quota.
+pub fn is_disk_full(e: &io::Error) -> bool {
+    matches!(e.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+}

@@ -37,6 +37,7 @@ use crate::metrics::StorageMetrics;
 use crate::partition::disk::Disk;
 use crate::partition::disk::direct_writes::DirectWrites;
 use crate::partition::disk::observer::DataObserver;
+use crate::partition::disk::producer_memory::ProducerMemory;
 use crate::partition::waiting::Waiter;
 use crate::partition::{Accepted, Partition, Refused, Settings};
 use crate::upkeep::cleaner::Cleaner;
@@ -107,6 +108,8 @@ pub struct TestStorage {
     starts: u32,
     /// From the next start on.
     pub direct_mode: DirectMode,
+    /// From the next start on.
+    pub producer_budget: ProducerBudget,
     topics: u128,
     image: MetadataImage,
     clock: Arc<AtomicI64>,
@@ -137,6 +140,7 @@ impl TestStorage {
             tail_bytes,
             starts: 0,
             direct_mode: DirectMode::Always,
+            producer_budget: ProducerBudget::UNLIMITED,
             topics: 0,
             image: MetadataImage::empty(Arc::new(local)),
             clock: Arc::new(AtomicI64::new(1_700_000_000_000)),
@@ -482,8 +486,8 @@ impl TestStorage {
         writer.close_for_compaction();
     }
 
-    pub fn limit_producers(&mut self, budget: ProducerBudget) -> Option<usize> {
-        self.running().logs.limit_producers(budget)
+    pub fn logs(&mut self) -> &LogManager {
+        &self.running().logs
     }
 
     /// How many partitions the segment writer looks at in every second.
@@ -601,11 +605,11 @@ impl TestStorage {
             workers: None,
             profiles: observer.flow.profiles.definitions(),
         };
-        let memory =
-            logs::ReplayMemory { producers: ProducerBudget::UNLIMITED, cache_bytes: self.tail_bytes };
+        let memory = logs::ReplayMemory { producers: self.producer_budget, cache_bytes: self.tail_bytes };
         let (wal, recovered) = logs::open(&data_dir, options, memory).unwrap().split();
         let wal = wal.start(observer.clone()).unwrap();
         let mut disk = Disk::new(wal, &observer, data_dir, wal_dir, self.tail_bytes, 0, Arc::default());
+        disk.producers = ProducerMemory::new(self.producer_budget, Default::default());
         disk.direct_writes = DirectWrites::new(self.direct_mode);
         let clock = self.clock.clone();
         disk.clock = Box::new(move || clock.load(Ordering::Relaxed).into());

@@ -173,13 +173,20 @@ pub fn peak_resident_bytes(pid: u32) -> Result<u64> {
     status_bytes(pid, "VmHWM:")
 }
 
+/// The resident memory of a process and its peak, both without the code that it has loaded.
+pub fn anonymous_bytes_and_peak(pid: u32) -> Result<[u64; 2]> {
+    let peak = peak_resident_bytes(pid)?.saturating_sub(status_bytes(pid, "RssFile:")?);
+    Ok([status_bytes(pid, "RssAnon:")?, peak])
+}
+
 /// By how much the peak of a process's memory during `work` exceeds what it had before, without the code that it has loaded.
 pub fn peak_growth_during(pid: u32, work: impl FnOnce() -> Result<()>) -> Result<u64> {
     std::fs::write(format!("/proc/{pid}/clear_refs"), "5")
         .context("cannot reset the peak of the resident memory")?;
-    let before = status_bytes(pid, "RssAnon:")?;
+    let [before, _] = anonymous_bytes_and_peak(pid)?;
     work()?;
-    Ok(peak_resident_bytes(pid)?.saturating_sub(status_bytes(pid, "RssFile:")? + before))
+    let [_, peak] = anonymous_bytes_and_peak(pid)?;
+    Ok(peak.saturating_sub(before))
 }
 
 fn status_bytes(pid: u32, field: &str) -> Result<u64> {

@@ -587,7 +587,7 @@ fn error_of(refused: &Refused) -> ResponseError {
         Refused::Deleted => ResponseError::CoordinatorNotAvailable,
         Refused::TooLarge => ResponseError::UnknownServerError,
         Refused::Log(AppendError::Producer(e)) => e.response_error(),
-        Refused::Log(_) | Refused::Storage(_) => ResponseError::NotCoordinator,
+        Refused::Log(_) | Refused::Producers(_) | Refused::Storage(_) => ResponseError::NotCoordinator,
     }
 }
 

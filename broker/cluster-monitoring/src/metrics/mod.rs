@@ -374,7 +374,7 @@ impl Metrics {
     pub fn observe(&self, image: &MetadataImage) {
         let count = |n: usize| i64::try_from(n).unwrap_or(i64::MAX);
         self.topics.set(count(image.topic_count()));
-        self.partitions.set(count(image.topics().map(|t| t.partitions.len()).sum()));
+        self.partitions.set(count(image.replica_counts().partitions()));
         self.metadata_offset.set(i64::try_from(image.offset()).unwrap_or(i64::MAX));
         let _registry = lock(&self.registry);
         self.definitions.set(image);

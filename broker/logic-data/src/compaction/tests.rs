@@ -61,7 +61,7 @@ fn cleaned_without(
     is_last: impl Fn(&BatchHeader) -> bool,
 ) -> Vec<u8> {
     let transactions = Transactions::new(aborted.iter().copied());
-    let mut keys = KeyOffsets::new(1 << 20, 1);
+    let mut keys = KeyOffsets::new(1 << 20, 0..10_000, 1);
     for (header, bytes) in each(log).filter(|(header, _)| header.base_offset < keys_end) {
         assert!(Pass::add_keys(&mut keys, &transactions, &header, &bytes[HEADER_LEN..]).unwrap());
     }
@@ -138,7 +138,7 @@ fn a_copied_tombstone_outlasts_the_value_that_it_deletes() {
     let copied = cleaned(&batch(1, &[("a", None)]), 100, 0, none_must_stay);
     let (header, bytes) = each(&copied).next().unwrap();
     let mut pass = Pass {
-        keys: &KeyOffsets::new(1 << 20, 1),
+        keys: &KeyOffsets::new(1 << 20, 0..10_000, 1),
         keys_end: 2,
         cleaned_to: 1,
         now: 5_000.into(),
@@ -209,7 +209,7 @@ fn offsets_that_do_not_ascend_are_not_believed() {
     let mut lying = batch(5, &[("a", Some("1"))]);
     lying[64] = 20; // The record's offset delta: 10.
     let header = BatchHeader::parse(&lying).unwrap();
-    let mut keys = KeyOffsets::new(1 << 20, 1);
+    let mut keys = KeyOffsets::new(1 << 20, 0..10_000, 1);
     let result = Pass::add_keys(&mut keys, &Transactions::default(), &header, &lying[HEADER_LEN..]);
     let error = result.unwrap_err().to_string();
     assert!(error.contains("unexpected offset delta"), "{error}");

@@ -47,7 +47,9 @@ pub use loss::{Hole, Loss, SegmentsEnd};
 pub use partition_log::{
     Advanced, AppendError, Appended, LogError, PartitionLog, Recovered, Replicated, ReplicationError,
 };
-pub use producer_budget::{PRODUCERS_MIN, ProducerBudget};
+pub use producer_budget::{
+    IDLE_STEPS_MS, PRODUCERS_MAX, ProducerBudget, ProducerCounts, RETRY_WINDOW_MS, TooManyProducers,
+};
 pub use producer_state::{ActiveProducer, Checked, KnownCrc, ProducerError, ProducerStateMap};
 pub use read::{
     FirstBatch, OffsetOutOfRange, ReadPlan, ReadRequest, ReadUpTo, TimestampAndOffset, TimestampPlan,

@@ -106,7 +106,7 @@ pub(super) fn read_producer(reader: &mut Reader<'_>, version: u16) -> Result<Pro
     if count > BATCHES_KEPT || !has_state {
         return Err(SnapshotError::Malformed);
     }
-    producer.batches = VecDeque::with_capacity(BATCHES_KEPT);
+    producer.batches = VecDeque::with_capacity(count);
     for _ in 0..count {
         producer.batches.push_back(read_batch(reader, version)?);
     }

@@ -629,6 +629,8 @@ impl Producer {
         if self.batches.len() == BATCHES_KEPT {
             self.batches.pop_front();
         }
+        // Otherwise the queue would grow to eight batches.
+        self.batches.reserve_exact(1);
         self.batches.push_back(Batch {
             base_sequence: stored.base_sequence,
             last_sequence: stored.last_sequence(),

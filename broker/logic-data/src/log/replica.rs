@@ -12,6 +12,7 @@ use chronik_base_protocol::record_batch::{BatchSummary, NO_TIMESTAMP};
 use super::early::EarlyLimit;
 use super::partition_log::{AppendError, Appended, LogError, PartitionLog, Replicated, ReplicationError};
 use super::tail::{Run, WalSpan};
+use crate::queues::shrink_if_sparse;
 use crate::wal::format::{EntryKind, Item};
 
 /// What a request waits for.
@@ -477,6 +478,12 @@ impl<W> Replica<W> {
     pub fn copied(&mut self, end: Offset) -> Result<(), LogError> {
         self.log.advance_segment_end(end)?;
         self.count_wal_only_bytes();
+
+        // This follows every burst of writes, and is rare enough that the queues do not shrink and grow all the time.
+        self.log.shrink_queues();
+        shrink_if_sparse(&mut self.written);
+        shrink_if_sparse(&mut self.uncommitted);
+        shrink_if_sparse(&mut self.unacknowledged);
         Ok(())
     }
 

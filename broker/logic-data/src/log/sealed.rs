@@ -14,6 +14,7 @@ use chronik_base_protocol::ids::{Offset, WalPosition};
 use chronik_base_protocol::record_batch::NO_TIMESTAMP;
 
 use super::tail::{Run, WalSpan};
+use crate::queues::shrink_if_sparse;
 
 /// Runs in the order of their offsets. They begin at the durable end, unless this broker started to track them later.
 #[derive(Clone, Debug, Default)]
@@ -56,6 +57,10 @@ impl Sealed {
     /// Drops the runs below `end`, which are durable now.
     pub fn durable(&mut self, end: Offset) {
         while self.0.pop_front_if(|run| run.last_offset < end).is_some() {}
+    }
+
+    pub fn shrink(&mut self) {
+        shrink_if_sparse(&mut self.0);
     }
 
     pub fn clear(&mut self) {

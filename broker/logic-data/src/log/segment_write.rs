@@ -114,6 +114,14 @@ impl SegmentWriteProgress {
         }
     }
 
+    /// Removes the producers that the log has forgotten, if they are a considerable part. `known` is the log's number of
+    /// producers, and `current` returns their state.
+    pub fn forget_producers(&mut self, known: usize, current: impl FnOnce() -> ProducerStateMap) {
+        if self.producers.len() > known + known / 4 {
+            self.producers.forget_all_but(&current());
+        }
+    }
+
     /// Called when everything is synced: returns the producers' state at the end, and that offset.
     pub fn finish(self) -> (ProducerStateMap, Offset) {
         (self.producers.reaching(self.next), self.next)

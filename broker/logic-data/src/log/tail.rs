@@ -9,6 +9,8 @@ use chronik_base_protocol::ids::{Offset, WalPosition};
 use chronik_base_protocol::record_batch::{BatchHeader, Batches, Crc};
 use thiserror::Error;
 
+use crate::queues::shrink_if_sparse;
+
 /// A range of the WAL: `len` bytes from `position` on. This is the position of a [`crate::wal`] run, not of its
 /// group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -144,6 +146,7 @@ impl Tail {
             self.evicted = self.evicted.saturating_sub(1);
             self.runs.pop_front();
         }
+        shrink_if_sparse(&mut self.runs);
     }
 
     /// Removes everything from `offset` on.
@@ -286,6 +289,19 @@ mod tests {
         tail.drop_below(21, 0);
         assert_eq!((tail.start(), tail.memory_bytes()), (21, 0), "deleted records go, in memory or not");
         assert_eq!(tail.evict(1), 0);
+    }
+
+    #[test]
+    fn a_tail_that_was_long_keeps_no_memory() {
+        let mut tail = Tail::new(0);
+        for offset in 0..1000 {
+            tail.push(run(offset, offset)).unwrap();
+        }
+        tail.evict(usize::MAX);
+        for (in_segments, capacity_max) in [(900, 400), (1000, 4)] {
+            tail.drop_below(0, in_segments);
+            assert!(tail.runs.capacity() <= capacity_max, "{}", tail.runs.capacity());
+        }
     }
 
     #[test]

@@ -3,6 +3,7 @@
 
 use std::collections::VecDeque;
 
+use crate::queues::shrink_if_sparse;
 use chronik_base_protocol::ids::{Offset, ProducerEpoch, ProducerId};
 use serde::{Deserialize, Serialize};
 
@@ -119,6 +120,11 @@ impl EndedTransactions {
     /// Markers below `offset` can no longer be truncated.
     pub(super) fn forget_recent(&mut self, offset: Offset) {
         while self.recent.pop_front_if(|ended| ended.transaction.last_offset < offset).is_some() {}
+    }
+
+    pub(super) fn shrink(&mut self) {
+        shrink_if_sparse(&mut self.recent);
+        shrink_if_sparse(&mut self.aborted);
     }
 
     /// The log now starts at `offset`.

@@ -9,11 +9,10 @@ use chronik_base_protocol::record_batch::BatchHeader;
 use super::codec::{Reader, SnapshotError, Writer};
 use super::producer_snapshot::{VERSION, read_batch, read_producer, write_batch, write_producer};
 use super::producer_state::{BATCHES_KEPT, Batch, Producer, ProducerStateMap};
+use crate::queues::shrink_if_sparse;
 
 /// A client normally has at most five batches in flight. This limits the memory for clients that do not wait for commits.
 const ENTRIES_MAX: usize = 16_384;
-/// The memory that an idle partition keeps, in entries.
-const CAPACITY_KEPT: usize = 64;
 
 /// The state of a producer before one of its batches.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -71,9 +70,10 @@ impl UndoLog {
     /// Drops the entries below `offset`, whose batches are committed.
     pub(super) fn forget_below(&mut self, offset: Offset) {
         while self.0.pop_front_if(|(at, ..)| *at < offset).is_some() {}
-        if self.0.is_empty() {
-            self.0.shrink_to(CAPACITY_KEPT);
-        }
+    }
+
+    pub(super) fn shrink(&mut self) {
+        shrink_if_sparse(&mut self.0);
     }
 
     /// The part for the batches below `end`.

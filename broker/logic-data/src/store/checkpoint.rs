@@ -203,7 +203,7 @@ pub enum CheckpointError {
 
 /// The file format: a line with the checksum, followed by JSON, so that it is readable for humans.
 #[derive(Serialize, Deserialize)]
-struct File {
+struct File<Rows> {
     version: u32,
     position: u64,
     /// The checksum of the base.
@@ -212,7 +212,16 @@ struct File {
     /// Partitions of the base that no longer exist.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     removed: Vec<(TopicId, i32)>,
-    partitions: Vec<Row>,
+    partitions: Rows,
+}
+
+/// Rows that are made one at a time while they are written. Together they would take more memory than the file.
+struct LazyRows<I>(I);
+
+impl<I: Iterator<Item = Row> + Clone> Serialize for LazyRows<I> {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_seq(self.0.clone())
+    }
 }
 
 #[derive(Deserialize)]
@@ -280,7 +289,7 @@ impl Checkpoint {
             position: self.position.0,
             base: None,
             removed: Vec::new(),
-            partitions: self.partitions.iter().map(|(id, p)| Row::of(id, p, None)).collect(),
+            partitions: LazyRows(self.partitions.iter().map(|(id, p)| Row::of(id, p, None))),
         })
     }
 
@@ -294,7 +303,7 @@ impl Checkpoint {
             position: self.position.0,
             base: Some(base.crc),
             removed: removed.map(|id| (id.topic_id, id.partition)).collect(),
-            partitions: changed.map(|(id, p)| Row::of(id, p, old.get(id))).collect(),
+            partitions: LazyRows(changed.map(|(id, p)| Row::of(id, p, old.get(id)))),
         })
     }
 
@@ -337,8 +346,8 @@ impl Checkpoint {
 }
 
 /// Parses a checkpoint's JSON. That of a newer version is reported as such, even if it has another structure.
-fn parse(json: &[u8]) -> Result<File, CheckpointError> {
-    let file = serde_json::from_slice::<File>(json);
+fn parse(json: &[u8]) -> Result<File<Vec<Row>>, CheckpointError> {
+    let file = serde_json::from_slice::<File<Vec<Row>>>(json);
     let version = match &file {
         Ok(file) => file.version,
         Err(_) => serde_json::from_slice::<Versioned>(json).map_or(0, |versioned| versioned.version),
@@ -364,10 +373,14 @@ fn base_name(crc: u32) -> String {
     format!("checkpoint-{crc:08x}")
 }
 
-fn seal(file: &File) -> Vec<u8> {
-    // Serialising plain data into memory cannot fail.
-    let json = serde_json::to_vec(file).unwrap_or_default();
-    [format!("crc32c={:08x}\n", crc32c::crc32c(&json)).into_bytes(), json].concat()
+fn seal(file: &File<impl Serialize>) -> Vec<u8> {
+    let checksum_line = |crc: u32| format!("crc32c={crc:08x}\n").into_bytes();
+    let mut bytes = checksum_line(0);
+    let json_at = bytes.len();
+    serde_json::to_writer(&mut bytes, file).expect("plain data can be serialised into memory");
+    let line = checksum_line(crc32c::crc32c(&bytes[json_at..]));
+    bytes[..json_at].copy_from_slice(&line);
+    bytes
 }
 
 /// The checksum that a file states, and its JSON.

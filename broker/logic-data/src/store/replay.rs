@@ -170,13 +170,16 @@ impl Replay {
         }
     }
 
-    /// Forgets the least recent producers if the partitions know too many.
-    pub fn limit_producers(&mut self, budget: ProducerBudget) {
+    /// Forgets the least recent producers if the partitions know too many. Returns their number.
+    pub fn limit_producers(&mut self, budget: ProducerBudget) -> usize {
         let counts = self.partitions.values().map(|partition| partition.producers.len()).collect();
-        let Some(limit) = budget.limit(counts) else { return };
-        for partition in self.partitions.values_mut() {
-            partition.producers.keep_most_recent(limit);
-        }
+        let Some(limit) = budget.limit(0, counts) else { return 0 };
+        let forget = |partition: &mut Partition| {
+            let forgotten = partition.producers.keep_most_recent(limit);
+            partition.segment_producers.forget_all_but(&partition.producers);
+            forgotten
+        };
+        self.partitions.values_mut().map(forget).sum()
     }
 
     fn partition(&mut self, id: TopicIdPartition) -> &mut Partition {

@@ -174,7 +174,11 @@ async fn suffer(run: &Run, id: HostId, fault: Fault, meanwhile: impl Future<Outp
         }
         Fault::FullDisk => {
             let free = if one_in(2) { 0 } else { number(0..=400 << 10) };
-            world(|world| world.hosts[id].disks[disk].files.limit_free_space(free));
+            world(|world| {
+                let files = &mut world.hosts[id].disks[disk].files;
+                files.faults_mut().is_quota = id % 2 == 1;
+                files.limit_free_space(free);
+            });
             meanwhile.await;
             with_disks(id, |disk| disk.files.unlimit_free_space());
         }

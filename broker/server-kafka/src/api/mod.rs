@@ -15,6 +15,7 @@ pub(crate) mod quota;
 pub(crate) mod relay;
 mod repeats;
 mod request;
+pub mod response_size;
 mod security;
 mod service;
 mod share;

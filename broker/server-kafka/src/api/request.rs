@@ -14,7 +14,9 @@ use kafka_protocol::protocol::{Encodable, HeaderVersion, StrBytes};
 use thiserror::Error;
 use tokio::task::JoinHandle;
 
+use super::ApiKey;
 use super::quota::Account;
+use crate::broker::response_memory::LARGE_RESPONSE_BYTES;
 use crate::broker::{Broker, ConnectionInfo};
 
 /// The request header, of any version.
@@ -161,8 +163,8 @@ impl Responder {
         self.finish(self.head.frame(body))
     }
 
-    /// Every response passes through here. Records the request's duration, and closes the connection if the
-    /// response cannot be encoded.
+    /// Every response passes through here. Records the request's duration, charges the memory of a large
+    /// response, and closes the connection if the response cannot be encoded.
     pub fn finish(&self, encoded: Result<Frame, FrameError>) -> Result<Frame, Close> {
         self.finish_after(self.received.elapsed().as_micros() as u64, encoded)
     }
@@ -173,7 +175,15 @@ impl Responder {
         if let Some(metrics) = self.broker.metrics.api(api_key) {
             metrics.time.observe(took_us);
         }
-        encoded.map_err(|e| Close(format!("cannot respond to API key {api_key} version {version}: {e}")))
+        let mut frame = encoded
+            .map_err(|e| Close(format!("cannot respond to API key {api_key} version {version}: {e}")))?;
+
+        // Records have a budget of their own.
+        let has_records = [ApiKey::Fetch, ApiKey::ShareFetch].iter().any(|api| *api as i16 == api_key);
+        if !has_records && frame.len() >= LARGE_RESPONSE_BYTES {
+            self.broker.response_memory.charge(&mut frame.pieces);
+        }
+        Ok(frame)
     }
 }
 

@@ -6,6 +6,7 @@ pub(crate) mod fetch_sessions;
 pub mod pace;
 pub(crate) mod recent;
 mod refused_batches;
+pub mod response_memory;
 pub(crate) mod throttler;
 
 use std::sync::Arc;
@@ -45,6 +46,7 @@ use self::fetch_memory::FetchMemory;
 use self::fetch_sessions::FetchSessions;
 use self::recent::Recent;
 use self::refused_batches::RefusedBatches;
+use self::response_memory::ResponseMemory;
 use self::throttler::Throttler;
 
 /// How many metadata changes of clients may wait for the controller. They outlive their requests, so the request budget
@@ -83,6 +85,7 @@ pub struct Broker {
     pub(crate) space: Recent<Space>,
     pub fetch_sessions: FetchSessions,
     pub fetch_memory: FetchMemory,
+    pub response_memory: ResponseMemory,
     /// Limits the log lines about denials.
     pub denials: LineLimit,
     /// [`Broker::new`] leaves it turned off.
@@ -140,6 +143,10 @@ impl Broker {
         Broker {
             balance,
             fetch_memory,
+            response_memory: ResponseMemory::new(
+                config.request_memory_bytes,
+                metrics.network.memory_waits("responses"),
+            ),
             unverified_bytes,
             refused_batches: RefusedBatches::default(),
             config,
@@ -208,7 +215,7 @@ impl Broker {
     pub async fn change<T: Send + 'static>(
         self: &Arc<Self>,
         timeout_ms: i32,
-        mut decide: impl FnMut(&MetadataImage) -> (Vec<MetadataRecord>, T) + Send + 'static,
+        decide: impl FnMut(&MetadataImage) -> (Vec<MetadataRecord>, T) + Send + 'static,
     ) -> Result<T, ControllerError> {
         let slot = self.change_slots.clone().acquire_owned().await;
         let broker = self.clone();
@@ -219,7 +226,7 @@ impl Broker {
             if !limit.is_zero() && Instant::now() >= deadline {
                 return Err(change_timed_out());
             }
-            broker.metadata.change(|image| Ok(decide(image))).await
+            broker.metadata.change_for_client(decide).await
         });
 
         match timeout_at(deadline, change).await {

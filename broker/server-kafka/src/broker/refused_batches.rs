@@ -3,6 +3,9 @@
 //! A partition checks sequences only once it knows the producer, since it may have forgotten one that continues. If the second batch
 //! in flight became the first that it stores, the refused one could never be stored. The refusal may come before there is any
 //! partition here, so the broker remembers it, and not the log.
+//!
+//! If there are more refusals than it can remember, any unknown producer that does not begin with sequence 0 may be overtaking
+//! one of them. It is then told to send its batch again, until that refusal has found a place.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
@@ -13,11 +16,31 @@ use chronik_base_protocol::record_batch::BatchHeader;
 use chronik_base_protocol::wire::guard::ProducedBatch;
 use chronik_base_threads::lock;
 use chronik_logic_data::log::ProducerError;
+use kafka_protocol::error::ResponseError;
 
 /// The later batches are already on their way. A refusal is remembered at least this long, and at most twice as long.
 const KEPT_MS: i64 = 30_000;
 /// About 2 MiB for each period.
 const ENTRIES_MAX: usize = 50_000;
+
+/// Why a batch has to wait for an earlier one of its producer.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Overtaking {
+    #[error(transparent)]
+    OutOfOrder(#[from] ProducerError),
+    /// The earlier batch has got `NOT_ENOUGH_REPLICAS`, or is not remembered. A wrong sequence would end a transaction of librdkafka.
+    #[error("an earlier batch of this producer may have been refused, so this one has to be sent again")]
+    Waiting,
+}
+
+impl Overtaking {
+    pub fn response_error(&self) -> ResponseError {
+        match self {
+            Overtaking::OutOfOrder(error) => error.response_error(),
+            Overtaking::Waiting => ResponseError::NotEnoughReplicas,
+        }
+    }
+}
 
 /// Consecutive batches that were refused.
 #[derive(Clone, Copy)]
@@ -25,6 +48,8 @@ struct Refused {
     first_sequence: i32,
     /// The number of their records.
     length: i32,
+    /// The error that the first one has got.
+    error: ResponseError,
 }
 
 impl Refused {
@@ -52,6 +77,8 @@ struct Periods {
     current: HashMap<u64, Refused>,
     previous: HashMap<u64, Refused>,
     current_until_ms: i64,
+    /// Until this time, the later batches of a refusal that did not fit may arrive.
+    incomplete_until_ms: i64,
 }
 
 impl Periods {
@@ -76,7 +103,7 @@ impl Periods {
 #[derive(Default)]
 pub struct RefusedBatches {
     periods: Mutex<Periods>,
-    /// The number of remembered refusals, to be read without the lock.
+    /// The number of refusals that may still matter, to be read without the lock.
     count: AtomicUsize,
     hasher: RandomState,
 }
@@ -88,12 +115,25 @@ impl RefusedBatches {
     }
 
     /// Remembers a batch that its producer will send again, whole or in parts.
-    pub fn add(&self, batch: &ProducedBatch<'_>, now_ms: i64) {
+    pub fn add(&self, batch: &ProducedBatch<'_>, error: ResponseError, now_ms: i64) {
         self.update(batch, now_ms, |periods, key, header| {
-            let alone = Refused { first_sequence: header.base_sequence, length: 0 };
-            let refused = periods.remove(key).filter(|refused| refused.reaches(header)).unwrap_or(alone);
+            let first_sequence = header.base_sequence;
+            let earlier = periods.get_mut(key).filter(|refused| refused.reaches(header));
+            let length = match earlier {
+                // Only a retry of the first batch renews the entry, since the producer may have given that one up.
+                Some(refused) if refused.first_sequence != first_sequence => {
+                    *refused = refused.with(header);
+                    return;
+                }
+                Some(refused) => refused.length,
+                None => 0,
+            };
+
+            periods.remove(key);
             if periods.current.len() < ENTRIES_MAX {
-                periods.current.insert(key, refused.with(header));
+                periods.current.insert(key, Refused { first_sequence, length, error }.with(header));
+            } else {
+                periods.incomplete_until_ms = now_ms + KEPT_MS;
             }
         });
     }
@@ -110,7 +150,11 @@ impl RefusedBatches {
             }
 
             let next = header.last_sequence().wrapping_add(1) & i32::MAX;
-            *refused = Refused { first_sequence: next, length: refused.length - refused.distance_to(next) };
+            *refused = Refused {
+                first_sequence: next,
+                length: refused.length - refused.distance_to(next),
+                ..*refused
+            };
             if refused.length <= 0 {
                 periods.remove(key);
             }
@@ -123,11 +167,16 @@ impl RefusedBatches {
         batch: &ProducedBatch<'_>,
         now_ms: i64,
         is_known: impl FnOnce() -> bool,
-    ) -> Result<(), ProducerError> {
-        let Some(Some(_)) = self.update(batch, now_ms, |periods, key, _| periods.get_mut(key).copied())
-        else {
-            return Ok(());
-        };
+    ) -> Result<(), Overtaking> {
+        let found = self.update(batch, now_ms, |periods, key, header| {
+            let is_remembered = periods.get_mut(key).is_some();
+            (is_remembered, header.base_sequence > 0 && now_ms < periods.incomplete_until_ms)
+        });
+        match found {
+            Some((true, _)) => {}
+            Some((false, true)) => return is_known().ok_or(Overtaking::Waiting),
+            _ => return Ok(()),
+        }
 
         // The partition's lock is not taken while this one is held.
         let is_known = is_known();
@@ -139,10 +188,9 @@ impl RefusedBatches {
                 return None;
             }
             *refused = refused.with(header);
-            (sequence != expected).then_some(ProducerError::OutOfOrder {
-                id: header.producer_id,
-                sequence,
-                expected,
+            (sequence != expected).then(|| match refused.error {
+                ResponseError::NotEnoughReplicas => Overtaking::Waiting,
+                _ => ProducerError::OutOfOrder { id: header.producer_id, sequence, expected }.into(),
             })
         });
         error.flatten().map_or(Ok(()), Err)
@@ -169,7 +217,8 @@ impl RefusedBatches {
                 ));
                 change(&mut periods, key, &header)
             });
-        self.count.store(periods.current.len() + periods.previous.len(), Ordering::Relaxed);
+        let forgotten = usize::from(now_ms < periods.incomplete_until_ms);
+        self.count.store(periods.current.len() + periods.previous.len() + forgotten, Ordering::Relaxed);
         result
     }
 }
@@ -191,7 +240,7 @@ mod tests {
 
     fn refused_at(sequence: i32) -> RefusedBatches {
         let refused = RefusedBatches::default();
-        batch(sequence, |batch| refused.add(batch, 0));
+        batch(sequence, |batch| refused.add(batch, ResponseError::NotLeaderOrFollower, 0));
         refused
     }
 
@@ -212,6 +261,29 @@ mod tests {
                 .is_ok()));
             assert!(refused.is_empty());
         }
+    }
+
+    #[test]
+    fn the_batches_behind_a_producer_without_room_are_told_to_wait_too() {
+        let refused = RefusedBatches::default();
+        batch(0, |batch| refused.add(batch, ResponseError::NotEnoughReplicas, 0));
+        assert_eq!(batch(2, |batch| refused.check(batch, 1, || false)), Err(Overtaking::Waiting));
+
+        batch(2, |batch| refused.add(batch, ResponseError::NotEnoughReplicas, KEPT_MS));
+        assert!(passes(&refused, 2, 2 * KEPT_MS), "the first batch has not come again");
+    }
+
+    #[test]
+    fn no_batch_overtakes_a_refusal_that_could_not_be_remembered() {
+        let refused = RefusedBatches::default();
+        batch(0, |batch| {
+            for partition in (0..=ENTRIES_MAX as i32).rev() {
+                refused.add(&ProducedBatch { partition, ..*batch }, ResponseError::NotEnoughReplicas, 0);
+            }
+        });
+        assert_eq!([2, 0].map(|sequence| passes(&refused, sequence, 1)), [false, true]);
+        assert!(batch(2, |batch| refused.check(batch, 1, || true)).is_ok(), "a known producer continues");
+        assert!(passes(&refused, 2, KEPT_MS));
     }
 
     #[test]

@@ -213,7 +213,7 @@ impl Drop for Slot<'_> {
 
 impl Charge {
     /// Adds bytes, whatever the limit of its pool is.
-    pub(super) fn force(&mut self, bytes: u64) {
+    fn force(&mut self, bytes: u64) {
         self.pool.force(0, bytes);
         self.bytes += bytes;
     }

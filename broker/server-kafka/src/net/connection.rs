@@ -27,7 +27,7 @@ use super::budget::{Budget, Charge};
 use super::ordering;
 use super::responses::{self, Pending, Responses, WriteError, WriteHalf, WriterGone};
 use crate::api::quota::Account;
-use crate::api::{self, ApiKey, Close, Reply, Request, RequestHead, RequestPermit};
+use crate::api::{self, ApiKey, Close, Reply, Request, RequestHead, RequestPermit, response_size};
 use crate::broker::pace::{SendPace, TELLING_BYTES};
 use crate::broker::{Broker, ConnectionInfo};
 
@@ -41,9 +41,6 @@ const FIRST_BUFFER_BYTES: usize = 2 << 20;
 const GROWTH_FACTOR: usize = 4;
 /// What a request takes beside its decoded form: its task, and its places in queues.
 const REQUEST_OVERHEAD_BYTES: usize = 2 << 10;
-/// Their handlers respond at once, with as much as is stored. From this size on, such a response is charged until it is sent.
-const DESCRIBING_APIS: [ApiKey; 2] = [ApiKey::DescribeConfigs, ApiKey::DescribeProducers];
-const CHARGED_RESPONSE_BYTES_MIN: usize = 1 << 20;
 
 type ReadHalf<'a> = &'a mut (dyn AsyncRead + Send + Sync + Unpin);
 
@@ -224,10 +221,10 @@ impl Reader<'_> {
         Ok(())
     }
 
-    async fn unless_closed(&mut self, wait: impl Future<Output = ()>) -> Result<(), Shutdown> {
+    async fn unless_closed<T>(&mut self, wait: impl Future<Output = T>) -> Result<T, Shutdown> {
         tokio::select! {
             biased;
-            () = wait => Ok(()),
+            result = wait => Ok(result),
             () = &mut self.closing => Err(self.close_requested()),
         }
     }
@@ -362,11 +359,11 @@ impl Reader<'_> {
                 charge
             }
         };
+        frame.advance(header_bytes);
+        let permit = self.permit_for(&head, &frame, charge).await?;
         // Slots limit how many handlers of all connections run at once. A handler counts only until it first waits.
         let mut slot = Some(self.budget.slot().await);
 
-        let (permit, kept) = permit_for(head.api_key, charge);
-        frame.advance(header_bytes);
         let request = Request {
             broker: self.broker.clone(),
             conn: self.conn.clone(),
@@ -393,7 +390,7 @@ impl Reader<'_> {
             Reply::Later(stored) if api_key == ApiKey::Produce as i16 => {
                 self.push(Pending::Storing(stored)).await
             }
-            reply => self.send_charged(reply, kept.and_then(Arc::into_inner)).await,
+            reply => self.send(reply).await,
         }
     }
 
@@ -422,23 +419,32 @@ impl Reader<'_> {
         Ok(REQUEST_OVERHEAD_BYTES + handled_bytes)
     }
 
-    fn send(&self, reply: Reply) -> impl Future<Output = Result<(), Shutdown>> {
-        self.send_charged(reply, None)
+    /// The memory that a request holds while it is handled: its `charge`, and room for its response if that may be large.
+    async fn permit_for(
+        &mut self,
+        head: &RequestHead,
+        body: &Bytes,
+        charge: Charge,
+    ) -> Result<RequestPermit, Shutdown> {
+        let Some(bytes) = response_size::estimate(self.broker, head, body) else {
+            return Ok(RequestPermit::new(charge));
+        };
+
+        // The response must not hold its memory behind one that waits, such as a Fetch's.
+        self.unless_closed(self.responses.until_empty()).await?;
+
+        let memory = &self.broker.response_memory;
+        // Boxed, so that the future of every other request stays small.
+        let room = self.unless_closed(Box::pin(memory.reserve(bytes))).await?;
+        Ok(RequestPermit::new((charge, room)))
     }
 
-    /// A large response keeps the `charge` of its request, and adds its own size.
-    async fn send_charged(&self, reply: Reply, charge: Option<Charge>) -> Result<(), Shutdown> {
-        let is_large = matches!(&reply, Reply::Now(frame) if charge.is_some() && frame.len() >= CHARGED_RESPONSE_BYTES_MIN);
-        let pending = match (reply, charge.filter(|_| is_large)) {
-            (Reply::None, _) => return Ok(()),
-            (Reply::Now(frame), None) => Pending::Ready(frame),
-            (Reply::Now(frame), Some(mut charge)) => {
-                charge.force(frame.len() as u64);
-                Pending::Charged(frame, charge)
-            }
-            (Reply::Later(response), _) => Pending::Later(response),
-        };
-        self.push(pending).await
+    async fn send(&self, reply: Reply) -> Result<(), Shutdown> {
+        match reply {
+            Reply::None => Ok(()),
+            Reply::Now(frame) => self.push(Pending::Ready(frame)).await,
+            Reply::Later(response) => self.push(Pending::Later(response)).await,
+        }
     }
 
     async fn push(&self, response: Pending) -> Result<(), Shutdown> {
@@ -467,18 +473,6 @@ impl Reader<'_> {
             CloseReason::PeerGone => Shutdown::Abort,
             CloseReason::Stopping | CloseReason::None => Shutdown::Drain,
         }
-    }
-}
-
-/// Also returns the charge if the response may need it: a description can be a thousand times as large as its request, and
-/// unlike records, it has no budget of its own.
-#[inline]
-fn permit_for(api_key: i16, charge: Charge) -> (RequestPermit, Option<Arc<Charge>>) {
-    if DESCRIBING_APIS.iter().any(|api| *api as i16 == api_key) {
-        let charge = Arc::new(charge);
-        (RequestPermit::new(charge.clone()), Some(charge))
-    } else {
-        (RequestPermit::new(charge), None)
     }
 }
 

@@ -47,8 +47,8 @@ impl Connections {
     /// Clients never get more than `descriptors` file descriptors, whatever `max.connections` is.
     pub fn new(broker: Arc<Broker>, descriptors: usize) -> Arc<Connections> {
         let config = &broker.config;
-        let budget =
-            Arc::new(Budget::new(config.requests_max, config.request_memory_bytes, &broker.metrics.network));
+        let request_bytes = config.request_memory_bytes - broker.response_memory.limit();
+        let budget = Arc::new(Budget::new(config.requests_max, request_bytes, &broker.metrics.network));
         let descriptors = Arc::new(Semaphore::new(descriptors.min(Semaphore::MAX_PERMITS)));
         let connections = Arc::new(Connections {
             broker,
@@ -205,7 +205,9 @@ impl Connections {
     fn update_gauges(&self) {
         let network = &self.broker.metrics.network;
         network.requests_in_work.set(self.budget.requests() as i64);
-        network.request_memory_bytes.set(self.budget.used_bytes() as i64);
+        network
+            .request_memory_bytes
+            .set((self.budget.used_bytes() + self.broker.response_memory.used()) as i64);
         network.fetch_memory_bytes.set(self.broker.fetch_memory.used() as i64);
     }
 

@@ -14,7 +14,7 @@ use futures::FutureExt;
 use tokio::io::AsyncWrite;
 use tokio::time::{Instant, timeout};
 
-use super::budget::{Budget, Charge, HOLD_LIMIT};
+use super::budget::{Budget, HOLD_LIMIT};
 use super::slow_readers::{SlowReader, SlowReaders};
 use crate::api::{Close, Frame};
 use crate::broker::Broker;
@@ -45,8 +45,6 @@ pub enum WriteError {
 /// A response that is to be sent.
 pub enum Pending {
     Ready(Frame),
-    /// Its memory counts until it is sent.
-    Charged(Frame, Charge),
     Later(BoxFuture<'static, Result<Frame, Close>>),
     /// A response to Produce, which waits for its records to be stored.
     Storing(BoxFuture<'static, Result<Frame, Close>>),
@@ -90,7 +88,7 @@ impl Responses {
 
     /// Adds a response. Waits while the queue is full, and until the writer has taken a large one.
     pub async fn push(&self, response: Pending) -> Result<(), WriterGone> {
-        let is_large = matches!(&response, Pending::Ready(frame) | Pending::Charged(frame, _) if frame.len() >= BATCH_BYTES);
+        let is_large = matches!(&response, Pending::Ready(frame) if frame.len() >= BATCH_BYTES);
         {
             let mut queue = poll_fn(|_| self.poll_fewer_than(self.max)).await;
             if queue.closed {
@@ -139,12 +137,7 @@ impl Responses {
 
     /// Moves the responses that are ready into `out`, up to the first that is not, and waits until there are any. `out`
     /// stays empty if there will be none.
-    fn poll_take(
-        &self,
-        context: &mut Context<'_>,
-        out: &mut Vec<Bytes>,
-        charges: &mut Vec<Charge>,
-    ) -> Poll<Result<(), Close>> {
+    fn poll_take(&self, context: &mut Context<'_>, out: &mut Vec<Bytes>) -> Poll<Result<(), Close>> {
         let mut queue = self.queue();
         let mut bytes = 0;
         while out.len() < BUFFERS_MAX
@@ -152,7 +145,7 @@ impl Responses {
             && let Some(next) = queue.pending.front_mut()
         {
             let frame = match next {
-                Pending::Ready(frame) | Pending::Charged(frame, _) => std::mem::take(frame),
+                Pending::Ready(frame) => std::mem::take(frame),
                 Pending::Later(response) | Pending::Storing(response) => {
                     match response.as_mut().poll(context) {
                         // Responses cannot be skipped: the client would match the next one to the wrong request.
@@ -163,9 +156,7 @@ impl Responses {
             };
             bytes += frame.len();
             out.extend(frame.pieces);
-            if let Some(Pending::Charged(_, charge)) = queue.pending.pop_front() {
-                charges.push(charge);
-            }
+            queue.pending.pop_front();
         }
 
         let is_finished = queue.closed && queue.pending.is_empty();
@@ -189,8 +180,7 @@ pub async fn write_all(
 ) -> Result<(), WriteError> {
     let mut out: Vec<Bytes> = Vec::new();
     loop {
-        let mut charges = Vec::new();
-        poll_fn(|context| responses.poll_take(context, &mut out, &mut charges)).await?;
+        poll_fn(|context| responses.poll_take(context, &mut out)).await?;
         if out.is_empty() {
             return Ok(());
         }
@@ -201,7 +191,11 @@ pub async fn write_all(
             Some(written) => written.map(|()| Duration::ZERO)?,
             None => {
                 let began = Instant::now();
-                let is_memory_needed = || budget.has_waiters() || broker.fetch_memory.is_exhausted();
+                let is_memory_needed = || {
+                    budget.has_waiters()
+                        || broker.fetch_memory.is_exhausted()
+                        || broker.response_memory.has_waiters()
+                };
                 Box::pin(write_rest(write, &mut out, &budget.slow_readers, is_memory_needed)).await?;
                 began.elapsed()
             }

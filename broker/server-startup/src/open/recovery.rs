@@ -168,6 +168,7 @@ fn open_logs(
         config.disk_reserve_bytes,
         clock,
     );
+    disk.producers.budget = producers;
     disk.direct_writes = DirectWrites::new(config.direct_writes);
     let image = metadata.image();
     let logs = LogManager::start(config.broker_id, Arc::new(disk), partitions, &image)?;

@@ -10,6 +10,7 @@ use rustix::fs::{CWD, RenameFlags, renameat_with};
 use rustix::io::Errno;
 
 use super::filesystem::overwrite_in_place;
+use crate::capacity::is_disk_full;
 use crate::flow::Pacer;
 
 /// Makes changes of a directory's entries durable.
@@ -78,7 +79,7 @@ pub fn replace_on_full_disk(
 
     let mut releases = 0;
     while let Err(e) = overwrite(&tmp, bytes, pacer, pressure) {
-        let may_release = e.kind() == io::ErrorKind::StorageFull && releases < RELEASES_MAX;
+        let may_release = is_disk_full(&e) && releases < RELEASES_MAX;
         // If the growth was not enough, the file system may need new blocks for overwriting, too.
         let reused_bytes = if releases == 0 { tmp.metadata().map_or(0, |tmp| tmp.len() as usize) } else { 0 };
         let needed_bytes = bytes.len().saturating_sub(reused_bytes).max(1);

@@ -1,6 +1,5 @@
 //! How often a broker was started. Each of its directories has the counter, since each may be restored from a backup by itself.
 
-use std::io;
 use std::path::Path;
 
 use chronik_base_protocol::ids::Uuid;
@@ -8,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::durable;
 use super::identity::IdentityError;
+use crate::capacity::is_disk_full;
 
 const FILE: &str = "chronik.starts.json";
 
@@ -40,7 +40,7 @@ impl Starts {
     pub fn store(self, dir: &Path) -> Result<bool, IdentityError> {
         match durable::replace(dir, FILE, &serde_json::to_vec(&self).unwrap_or_default()) {
             Ok(()) => Ok(true),
-            Err(e) if e.kind() == io::ErrorKind::StorageFull => Ok(false),
+            Err(e) if is_disk_full(&e) => Ok(false),
             Err(source) => Err(IdentityError::Io { path: dir.join(FILE), source }),
         }
     }

@@ -5,6 +5,7 @@
 
 pub mod acceptance;
 mod fenced;
+mod producers;
 mod recovery;
 
 use std::io::{self, Write};
@@ -15,17 +16,13 @@ use std::sync::{Arc, Mutex};
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use chronik_base_clock::now_ms;
-use chronik_base_protocol::ids::{
-    BrokerEpoch, BrokerId, ByPartition, LeaderEpoch, Offset, TopicId, TopicIdPartition,
-};
+use chronik_base_protocol::ids::{BrokerEpoch, BrokerId, LeaderEpoch, Offset, TopicId, TopicIdPartition};
 use chronik_base_threads::lock;
-use chronik_logic_data::clock::Now;
-use chronik_logic_data::expired::Expired;
 use chronik_logic_data::fence_report::FenceReport;
 use chronik_logic_data::flow::pacing::PIECE_BYTES_MAX;
 use chronik_logic_data::internal_topics::INTERNAL_TOPICS;
 use chronik_logic_data::log::{
-    Closed, Loss, PartitionLog, ProducerBudget, ProducerStateMap, Run, SegmentsEnd,
+    Closed, Loss, PRODUCERS_MAX, PartitionLog, ProducerStateMap, Run, SegmentsEnd,
 };
 use chronik_logic_data::metadata::{Changes, MetadataImage, TopicImage};
 use chronik_logic_data::store::replay::Replayed;
@@ -39,16 +36,13 @@ use crate::partition::disk::live_settings::LiveSettings;
 use crate::partition::disk::{Disk, trash};
 use crate::partition::repair::source::Replicas;
 use crate::partition::replica::ReplicaQueues;
-use crate::partition::{OnDisk, Partition, PartitionMap, Settings};
+use crate::partition::{OnDisk, Partition, PartitionMap, Partitions, Settings};
 use crate::segments::{Chunk, Limits, Loose, ROOTS, Segments, kept_dirs_of};
 use crate::upkeep::cleaner::Cleaner;
 use crate::upkeep::scrub::Scrub;
 use crate::upkeep::segment_writer::SegmentWriter;
 use crate::upkeep::{bypass, kept, repair};
 use crate::wal::{Entry, LoggedRun, WalClient};
-
-/// The maximum number of idempotent producers tracked per partition.
-const PRODUCERS_MAX: usize = 100_000;
 
 /// Owns the partitions of this broker, and the threads that maintain them.
 pub struct LogManager {
@@ -115,7 +109,7 @@ impl LogManager {
         manager.update_settings(image);
         manager.disk.bypass_threads.start(bypass::write_run);
 
-        let mut partitions = ByPartition::default();
+        let mut partitions = Partitions::default();
         for topic in image.topics() {
             let mut kept_dirs = kept_dirs_of(&manager.disk.data_dir, topic.id);
             for id in partition_ids(topic) {
@@ -136,7 +130,7 @@ impl LogManager {
                 partition.keeping().queue_for_comparison();
                 partition.set_tier(image.tier().states.get(&id).cloned());
                 // It gets its leader once this broker has registered, in a new epoch.
-                partitions.insert(id, partition);
+                partitions.insert_mut(id, partition);
             }
         }
 
@@ -357,8 +351,7 @@ impl LogManager {
 
     /// Applies a change of the metadata. Called in order, whenever a change is applied.
     pub fn apply(&self, image: &MetadataImage, changes: &Changes) {
-        let before = self.partitions.load_full();
-        let created = self.create_and_delete(&before, image, changes);
+        let created = self.create_and_delete(image, changes);
         self.update_settings(image);
 
         // Before any change of leadership, which depends on it.
@@ -392,15 +385,9 @@ impl LogManager {
     }
 
     /// Creates the partitions that are new on this broker, and closes those of deleted topics. Returns the new ones.
-    /// `before` is the map of this broker's partitions without these changes.
-    fn create_and_delete(
-        &self,
-        before: &ByPartition<Arc<Partition>>,
-        image: &MetadataImage,
-        changes: &Changes,
-    ) -> Vec<Arc<Partition>> {
-        // Most changes add and remove nothing, so the map is copied only when that happens.
-        let mut changed_map: Option<ByPartition<Arc<Partition>>> = None;
+    fn create_and_delete(&self, image: &MetadataImage, changes: &Changes) -> Vec<Arc<Partition>> {
+        let before = self.partitions.load_full();
+        let mut map = Partitions::clone(&before);
 
         let mut created = Vec::new();
         let of_new_topics = changes.topics_created.iter().flat_map(|topic| partition_ids(topic));
@@ -413,22 +400,25 @@ impl LogManager {
                 partition.set_tier(image.tier().states.get(&id).cloned());
                 self.log_event(&partition, EntryKind::PartitionCreated);
                 created.push(partition.clone());
-                changed_map.get_or_insert_with(|| before.clone()).insert(id, partition);
+                map.insert_mut(id, partition);
             }
         }
 
         let mut removed = Vec::new();
         for id in changes.topics_deleted.iter().flat_map(|topic| partition_ids(topic)) {
-            removed.extend(changed_map.get_or_insert_with(|| before.clone()).remove(&id));
+            removed.extend(before.get(&id).cloned());
+            map.remove_mut(&id);
         }
 
         // Closed first: a checkpoint releases the WAL files of partitions that are not in the map, and an open one may read them.
         for partition in &removed {
             partition.close(Closed::Deleted);
         }
-        if let Some(map) = changed_map {
+        if !created.is_empty() || !removed.is_empty() {
             self.partitions.store(Arc::new(map));
-            self.disk.work.lock().partitions_changed = true;
+        }
+        for partition in created.iter().chain(&removed) {
+            partition.note_changed();
         }
 
         for partition in &removed {
@@ -450,7 +440,7 @@ impl LogManager {
         // Also with the default settings: nothing bypasses the write-ahead log before the first call.
         self.disk.set_live(live);
         if has_changed {
-            self.disk.work.lock().partitions_changed = true;
+            self.disk.work.lock().compacted_changed = true;
         }
     }
 
@@ -494,33 +484,6 @@ impl LogManager {
     /// All partitions that [`LogManager::get`] finds.
     pub fn all(&self) -> Vec<Arc<Partition>> {
         self.partitions.load().values().cloned().collect()
-    }
-
-    /// Removes the state of idempotent producers that have sent nothing for `expiration_ms`.
-    pub fn expire_producers(&self, now: &Now, expiration_ms: i64) {
-        let mut producers = 0;
-        let mut of = Expired::new("idle producers forgotten in partitions");
-        for partition in self.partitions.load().values() {
-            let expired = partition.producer_states().expire(now, expiration_ms);
-            if expired > 0 {
-                producers += expired;
-                of.add(partition.name());
-            }
-        }
-        if producers > 0 {
-            tracing::info!(producers, "{of}");
-        }
-    }
-
-    /// Forgets the least recent producers if the partitions know too many. Returns the limit per partition, if any were
-    /// forgotten.
-    pub fn limit_producers(&self, budget: ProducerBudget) -> Option<usize> {
-        let all = self.all();
-        let limit =
-            budget.limit(all.iter().map(|partition| partition.producer_states().count()).collect())?;
-        let removed: usize =
-            all.iter().map(|partition| partition.producer_states().keep_most_recent(limit)).sum();
-        (removed > 0).then_some(limit)
     }
 
     /// Stops all threads, and moves the records that are only in the write-ahead log into segments. Blocks.

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use chronik_base_protocol::ids::{DiskUuid, TopicIdPartition};
-use chronik_logic_data::log::{LogError, ProducerBudget};
+use chronik_logic_data::log::{LogError, PRODUCERS_MAX, ProducerBudget};
 use chronik_logic_data::reports::LogEnd;
 use chronik_logic_data::store::checkpoint::SegmentState;
 use chronik_logic_data::store::replay::{Replay, Replayed, SegmentFiles};
@@ -16,11 +16,13 @@ use chronik_logic_data::wal::recovery::{Checkpointed, Event, Recovered};
 use thiserror::Error;
 
 use crate::directory::durable;
-use crate::logs::PRODUCERS_MAX;
 use crate::segments::{Cursor, Segments, walk_part};
 use crate::upkeep::checkpoints;
 use crate::upkeep::checkpoints::{CHECKPOINT_FILE, ReadCheckpointError};
 use crate::wal::{self, Recovering, WalError, WalOptions};
+
+/// Replay counts the producers after this many bytes, which can name at most 15,000 new ones.
+const PRODUCERS_CHECKED_EVERY_BYTES: u64 = 1 << 20;
 
 #[derive(Debug, Error)]
 pub enum OpenError {
@@ -173,6 +175,7 @@ fn replay<T>(
     let mut replay = Replay::new(checkpoint, PRODUCERS_MAX);
     // The bytes replayed since the number of known producers was last checked against the budget `producers`.
     let mut unchecked_bytes = 0;
+    let mut forgotten = 0;
     let result = read(position, &mut |event| {
         let mut keep = |run: &[u8]| (run.len() <= cache_bytes).then(|| Bytes::copy_from_slice(run));
         let mut files = DataFiles { data_dir, read_bytes: 0 };
@@ -196,11 +199,18 @@ fn replay<T>(
 
         replay.evict(cache_bytes);
         unchecked_bytes += files.read_bytes;
-        if unchecked_bytes >= ProducerBudget::CHECK_EVERY_BYTES {
+        if unchecked_bytes >= PRODUCERS_CHECKED_EVERY_BYTES {
             unchecked_bytes = 0;
-            replay.limit_producers(producers);
+            forgotten += replay.limit_producers(producers);
         }
     })?;
+    if forgotten > 0 {
+        tracing::warn!(
+            forgotten,
+            "the logs have more idempotent producers than fit into chronik.producer.memory.bytes, so the oldest ones are \
+             forgotten. A retry of such a producer would be stored twice"
+        );
+    }
 
     // Without a checkpoint, only a log that still has its beginning is complete.
     let begins = recovered(&result).files.iter().filter(|f| f.end > f.base).map(|f| f.base.0).min();

@@ -1,6 +1,7 @@
 //! The metrics of the storage. The hot path keeps handles of them.
 
 mod histogram;
+mod producers;
 mod saturation;
 mod traffic;
 mod upkeep;
@@ -11,6 +12,7 @@ use std::sync::{Arc, Mutex};
 
 use chronik_base_threads::lock;
 pub use histogram::Histogram;
+pub use producers::ProducerMetrics;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::registry::Registry;
 pub use saturation::SaturationMetrics;
@@ -25,6 +27,7 @@ pub type Labels = Vec<(&'static str, String)>;
 pub struct StorageMetrics {
     pub cleaner: CleanerMetrics,
     pub scrub: ScrubMetrics,
+    pub producers: ProducerMetrics,
     pub saturation: SaturationMetrics,
     pub traffic: TrafficByTopic,
     /// Bytes that were read from segments and the write-ahead log to serve or search records.
@@ -63,6 +66,7 @@ impl StorageMetrics {
             cleaner,
             scrub,
             read_bytes,
+            producers: ProducerMetrics::register(registry),
             saturation: SaturationMetrics::register(registry),
             traffic: TrafficByTopic::default(),
             wal,

@@ -25,11 +25,11 @@ pub mod tier;
 pub(crate) mod upkeep;
 pub mod waiting;
 
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 
 use arc_swap::ArcSwap;
-use chronik_base_protocol::ids::{ByPartition, Offset, TopicIdPartition};
+use chronik_base_protocol::ids::{IdHasher, Offset, TopicIdPartition};
 use chronik_base_threads::lock;
 use chronik_logic_data::log::{Closed, PartitionLog, Replica};
 use chronik_logic_data::metadata::TopicConfig;
@@ -84,6 +84,8 @@ pub struct Partition {
     wal_bookmarks: Bookmarks,
     scans: read::latest::Scans,
     lagging_readers: disk::direct_writes::LaggingReaders,
+    /// The number of producers that the disk's budget has counted for this partition. It changes under the lock of `state`.
+    counted_producers: AtomicUsize,
     /// Whether the log has a state in the tier.
     uses_tier: AtomicBool,
     /// The number of [`tier::CompactionHold`]s.
@@ -104,6 +106,8 @@ impl Partition {
     ) -> Arc<Partition> {
         let state = State::new(log, closed);
         disk.space.update_wal_only_bytes(0, state.wal_only_bytes());
+        let producers = state.log.producers().len();
+        disk.producers.update(0, producers);
         Arc::new_cyclic(|me| Partition {
             me: me.clone(),
             id,
@@ -114,6 +118,7 @@ impl Partition {
             state: Mutex::new(state),
             assignment: Mutex::default(),
             gate: Gate::default(),
+            counted_producers: AtomicUsize::new(producers),
             uses_tier: AtomicBool::new(false),
             compaction_holds: AtomicU32::new(0),
             on_disk: OnDiskLock::new(on_disk),
@@ -139,12 +144,13 @@ impl Partition {
         lock(&self.assignment)
     }
 
-    /// Changes the state, and counts the records that still need space in segments.
+    /// Changes the state, and counts the producers, and the records that still need space in segments.
     fn change<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
         let mut state = self.state();
         let before = state.wal_only_bytes();
         let result = change(&mut state);
         self.disk.space.update_wal_only_bytes(before, state.wal_only_bytes());
+        self.producer_states().recount(&state);
         result
     }
 
@@ -153,8 +159,20 @@ impl Partition {
     }
 
     pub(super) fn set_settings(&self, settings: Settings) {
-        self.settings.store(Arc::new(settings));
-        self.disk.work.lock().partitions_changed = true;
+        let before = self.settings.swap(Arc::new(settings));
+        self.note_change_with(&before);
+        self.note_changed();
+    }
+
+    /// To be called after this partition was added, removed or reconfigured.
+    pub(super) fn note_changed(&self) {
+        self.note_change_with(&self.settings());
+    }
+
+    fn note_change_with(&self, settings: &Settings) {
+        if settings.topic.cleanup.compact {
+            self.disk.work.lock().compacted_changed = true;
+        }
     }
 
     /// The partition's name for log messages.
@@ -225,6 +243,12 @@ impl Partition {
     }
 }
 
+impl Drop for Partition {
+    fn drop(&mut self) {
+        self.disk.producers.update(*self.counted_producers.get_mut(), 0);
+    }
+}
+
 /// Tests look behind the roles.
 #[cfg(any(test, feature = "testing"))]
 impl Partition {
@@ -247,4 +271,6 @@ fn check_open<E>(state: &State, deleted: E, storage: fn(String) -> E) -> Result<
     }
 }
 
-pub type PartitionMap = ArcSwap<ByPartition<Arc<Partition>>>;
+/// A persistent map, so that adding or removing a partition copies only a few of its nodes.
+pub type Partitions = rpds::HashTrieMapSync<TopicIdPartition, Arc<Partition>, IdHasher>;
+pub type PartitionMap = ArcSwap<Partitions>;

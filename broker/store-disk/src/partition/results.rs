@@ -1,7 +1,7 @@
 //! The results of appends and deletions.
 
 use chronik_base_protocol::ids::Offset;
-use chronik_logic_data::log::AppendError;
+use chronik_logic_data::log::{AppendError, TooManyProducers};
 use kafka_protocol::error::ResponseError;
 use thiserror::Error;
 
@@ -12,6 +12,8 @@ use super::waiting::Confirmation;
 pub enum Refused {
     #[error(transparent)]
     Log(#[from] AppendError),
+    #[error(transparent)]
+    Producers(#[from] TooManyProducers),
     #[error("the topic was deleted")]
     Deleted,
     #[error("the batch is larger than a WAL file")]
@@ -24,6 +26,8 @@ impl Refused {
     pub fn response_error(&self) -> ResponseError {
         match self {
             Refused::Log(e) => e.response_error(),
+            // All clients retry after this error.
+            Refused::Producers(_) => ResponseError::NotEnoughReplicas,
             Refused::Deleted => ResponseError::UnknownTopicOrPartition,
             Refused::TooLarge => ResponseError::MessageTooLarge,
             Refused::Storage(_) => ResponseError::KafkaStorageError,

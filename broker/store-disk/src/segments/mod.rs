@@ -264,7 +264,8 @@ impl Segments {
             return;
         };
         let began = newest.state.begun_ms;
-        if began >= 0 && (now_ms.saturating_sub(began) > age_ms || began > now_ms) {
+        // The beginning of a compacted segment is unknown. After a restart, it takes new records if it is the newest.
+        if began < 0 || now_ms.saturating_sub(began) > age_ms || began > now_ms {
             self.seal();
         }
     }

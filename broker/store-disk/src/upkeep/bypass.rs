@@ -12,10 +12,10 @@ use std::time::Instant;
 use chronik_logic_data::store::bypass_item::BypassItem;
 
 use super::segment_writer::writing::SegmentWrite;
+use crate::capacity::is_disk_full;
 use crate::partition::Partition;
 use crate::partition::bypass::LargeRun;
 use crate::wal::Entry;
-use crate::wal::files::is_disk_full;
 
 /// A run waits for earlier records of at most this many times its size, or for [`EARLIER_BYTES_MIN`]. If there are more, it goes
 /// through the log, and the next run finds fewer. So a partition changes over without falling silent.

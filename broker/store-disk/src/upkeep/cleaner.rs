@@ -54,6 +54,8 @@ pub struct Cleaner {
     metrics: CleanerMetrics,
     /// Whether this cleaner is responsible for the topic of this name.
     handles_topic: fn(&str) -> bool,
+    /// The partitions that were due when all were last compared, and have had no pass since. The most urgent is the last.
+    due: Vec<TopicIdPartition>,
     /// Partitions that could not be compacted, and when to try again.
     failed: HashMap<TopicIdPartition, Instant>,
     throttle: Throttle,
@@ -106,6 +108,7 @@ impl Cleaner {
             partitions,
             metrics,
             handles_topic: |_| true,
+            due: Vec::new(),
             failed: HashMap::new(),
             throttle: Throttle::default(),
             seed: random_id(),
@@ -164,17 +167,37 @@ impl Cleaner {
         RETRY_AFTER_ERROR
     }
 
-    /// The partition most in need of compaction, if any is due.
+    /// The next partition to compact, if any is due. All that are due get a pass, the most urgent first, before the partitions are
+    /// compared again. Comparing them for each pass would take time proportional to the square of their number.
     pub(crate) fn dirtiest(&mut self) -> Option<PlannedPass> {
-        self.failed.retain(|_, until| *until > Instant::now());
-        let now_ms = self.disk.now_ms();
+        self.next_due().or_else(|| {
+            self.compare_all();
+            self.next_due()
+        })
+    }
+
+    fn next_due(&mut self) -> Option<PlannedPass> {
         let partitions = self.partitions.load();
+        while let Some(id) = self.due.pop() {
+            if let Some(pass) = partitions.get(&id).and_then(|partition| self.plan_for(partition)) {
+                return Some(pass);
+            }
+        }
+        None
+    }
 
-        let candidates = partitions.values().filter(|partition| self.may_compact(partition));
-        let due = candidates.filter_map(|partition| PlannedPass::of(partition, now_ms));
+    fn compare_all(&mut self) {
+        self.failed.retain(|_, until| *until > Instant::now());
+        let partitions = self.partitions.load();
+        let passes = partitions.values().filter_map(|partition| self.plan_for(partition));
+        let mut due: Vec<(Plan, TopicIdPartition)> =
+            passes.map(|pass| (pass.plan, pass.partition.id)).collect();
+        due.sort_by(|(a, _), (b, _)| a.overdue.cmp(&b.overdue).then(a.dirty_ratio.total_cmp(&b.dirty_ratio)));
+        self.due = due.into_iter().map(|(_, id)| id).collect();
+    }
 
-        let urgency = |pass: &PlannedPass| (pass.plan.overdue, pass.plan.dirty_ratio);
-        due.max_by(|a, b| urgency(a).partial_cmp(&urgency(b)).unwrap_or(std::cmp::Ordering::Equal))
+    fn plan_for(&self, partition: &Arc<Partition>) -> Option<PlannedPass> {
+        self.may_compact(partition).then(|| PlannedPass::of(partition, self.disk.now_ms()))?
     }
 
     fn may_compact(&self, partition: &Partition) -> bool {
@@ -277,8 +300,12 @@ impl Cleaner {
         work: &PlannedPass,
         transactions: &Transactions,
     ) -> Result<(KeyOffsets, Offset), PassError> {
-        let mut keys = KeyOffsets::new(self.disk.live.load().cleaner_key_bytes, self.seed);
-        for segment in work.closed.iter().filter(|s| s.end_offset > work.plan.dirty_from) {
+        let mut dirty = work.closed.iter().filter(|s| s.end_offset > work.plan.dirty_from).peekable();
+        // A batch may begin before the dirty part.
+        let first = dirty.peek().map_or(0, |segment| segment.base_offset);
+        let mut keys =
+            KeyOffsets::new(self.disk.live.load().cleaner_key_bytes, first..work.plan.end, self.seed);
+        for segment in dirty {
             if segment.base_offset >= work.plan.end {
                 break;
             }

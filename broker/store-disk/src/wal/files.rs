@@ -43,10 +43,6 @@ pub fn list(dir: &Path) -> io::Result<Vec<(u32, u64)>> {
     Ok(found)
 }
 
-pub(crate) fn is_disk_full(e: &io::Error) -> bool {
-    matches!(e.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
-}
-
 fn open_with(path: &Path, flags: i32, options: &OpenOptions) -> io::Result<File> {
     let open = |flags| options.clone().custom_flags(flags).open(path);
     match open(libc::O_DIRECT | flags) {

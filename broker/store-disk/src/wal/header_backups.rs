@@ -13,6 +13,7 @@ use chronik_logic_data::wal::headers::HeaderBackups;
 
 use super::buffer::AlignedBuf;
 use super::{FlushMode, files};
+use crate::capacity::is_disk_full;
 use crate::directory::durable;
 use crate::directory::filesystem::overwrite_in_place;
 
@@ -46,7 +47,7 @@ pub fn store(dir: &Path, slot: u32, header: &FileHeader) -> io::Result<()> {
     let mut block = AlignedBuf::zeroed(BLOCK);
     block.as_mut().copy_from_slice(&header.encode());
     match write(dir, place_of(slot), &block) {
-        Err(e) if files::is_disk_full(&e) => {
+        Err(e) if is_disk_full(&e) => {
             warn_of_full_disk(dir, &e);
             Ok(())
         }
@@ -69,7 +70,7 @@ pub fn replace_all(dir: &Path, backups: &HeaderBackups) -> io::Result<()> {
     }
 
     match write(dir, 0, &blocks) {
-        Err(e) if files::is_disk_full(&e) => {
+        Err(e) if is_disk_full(&e) => {
             warn_of_full_disk(dir, &e);
             // A backup that stayed would report its file as lost once that is removed.
             durable::remove_if_exists(&path)?;

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
 use chronik_rig::cgroup::Cgroup;
-use chronik_rig::process::{peak_resident_bytes, resident_bytes};
+use chronik_rig::process::anonymous_bytes_and_peak;
 use chronik_rig::server::Server;
 use chronik_rig::system::skip_named;
 
@@ -13,12 +13,13 @@ use super::Options;
 use super::objects::{Dimension, Objects, PATIENCE, Refused};
 
 /// The dimensions that have a limit, the setting that their refusal has to name, and how many objects are added at a time. Topics
-/// of one partition take the most memory for their limit. Segments and keys are limited only by the disk.
+/// of one partition take the most memory for their limit. Segments and keys are limited only by the disk. The connections are
+/// closed again, while all stored objects have to fit together.
 const LIMITED: [(Dimension, &str, usize); 4] = [
+    (Dimension::Connections, "max.connections", 100),
     (Dimension::Producers, "chronik.producer.memory.bytes", 10),
     (Dimension::Topics, "chronik.partitions.per.broker.max", 200),
     (Dimension::Groups, "chronik.group.memory.bytes", 200),
-    (Dimension::Connections, "max.connections", 100),
 ];
 /// A partition remembers this many batches of a producer.
 const BATCHES_KEPT: i32 = 5;
@@ -64,6 +65,7 @@ async fn fill_and_restart(broker: &mut Server) -> Result<()> {
             _ => objects.describe_all(dimension).await?,
         };
         print_line(broker, &dimension.name(), Some(accepted))?;
+        objects.idle.clear();
         listed.extend((dimension != Dimension::Connections).then_some((dimension, accepted)));
     }
 
@@ -103,8 +105,7 @@ async fn fill(objects: &mut Objects, dimension: Dimension, step: usize) -> Resul
 
 fn print_line(broker: &Server, what: &str, accepted: Option<usize>) -> Result<()> {
     let accepted = accepted.map(|count| count.to_string()).unwrap_or_default();
-    let [now, peak] =
-        [resident_bytes(broker.pid())?, peak_resident_bytes(broker.pid())?].map(|bytes| bytes >> 20);
+    let [now, peak] = anonymous_bytes_and_peak(broker.pid())?.map(|bytes| bytes >> 20);
     println!("{what:<28} {accepted:>9} {now:>9} {peak:>9}");
     Ok(())
 }

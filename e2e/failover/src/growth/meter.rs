@@ -5,16 +5,16 @@ use std::io::Read;
 use std::net::TcpStream;
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::{Context, Result};
 use chronik_rig::ports::free_addresses;
-use chronik_rig::process::Run;
+use chronik_rig::process::{Run, until};
 use chronik_rig::server::Server;
 
 use super::objects::PATIENCE;
 
-/// Valgrind does not know io_uring, and the kernel would not count its writes as those of the process. The other settings keep
-/// the broker from probing the disk, and from zeroing large files at each start.
+/// Valgrind does not know io_uring. The other settings keep the broker from probing the disk, and from zeroing large files.
 const SETTINGS: [&str; 6] = [
     "chronik.wal.engine=disabled",
     "chronik.wal.flush.mode=dsync",
@@ -23,6 +23,9 @@ const SETTINGS: [&str; 6] = [
     "chronik.shutdown.timeout.ms=120000",
     "offsets.topic.num.partitions=1",
 ];
+
+/// Files are zeroed in pieces, with shorter pauses than this between them.
+const ZEROING_PAUSE_MAX: Duration = Duration::from_millis(250);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Unit {
@@ -74,7 +77,26 @@ impl Metered {
             Server::chronik(&script, dir, &[&SETTINGS.map(String::from)[..], settings].concat())?;
         server.limit = PATIENCE;
         server.wait_ready()?;
-        Ok(Metered { server, dir: dir.to_owned(), units: units.to_vec(), allocated_address, instructions: 0 })
+        let metered = Metered {
+            server,
+            dir: dir.to_owned(),
+            units: units.to_vec(),
+            allocated_address,
+            instructions: 0,
+        };
+        metered.wait_for_wal_files()?;
+        Ok(metered)
+    }
+
+    /// After its start, a broker zeroes files for both write-ahead logs in the background. Waits until that has ended.
+    fn wait_for_wal_files(&self) -> Result<()> {
+        let io = PathBuf::from(format!("/proc/{}/io", self.server.pid()));
+        let mut before = 0;
+        until("the broker has zeroed its files", PATIENCE, || {
+            std::thread::sleep(ZEROING_PAUSE_MAX);
+            let written = number_after("write_bytes:", &io)?;
+            Ok(written - std::mem::replace(&mut before, written) < 64 << 10)
+        })
     }
 
     /// Stops the broker, and starts it again. All counts then begin at zero.
@@ -83,7 +105,8 @@ impl Metered {
         self.instructions = 0;
         self.server.start_again()?;
         // Its readiness is not polled, since that would count.
-        self.server.wait_for_line(&["is ready after"]).map(drop)
+        self.server.wait_for_line(&["is ready after"])?;
+        self.wait_for_wal_files()
     }
 
     /// The count in each unit since the start of the process.
@@ -104,7 +127,7 @@ impl Metered {
                 TcpStream::connect(&self.allocated_address)?.read_exact(&mut count)?;
                 Ok(u64::from_be_bytes(count))
             }
-            Unit::Written => number_after("wchar:", Path::new(&format!("/proc/{pid}/io"))),
+            Unit::Written => number_after("write_bytes:", Path::new(&format!("/proc/{pid}/io"))),
             Unit::Instructions => {
                 Run::new("callgrind_control").args(["--dump", &pid.to_string()]).output()?;
                 for file in fs::read_dir(&self.dir)?.flatten() {

@@ -576,6 +576,13 @@ impl PartitionLog {
         Ok(())
     }
 
+    /// Gives back the unused memory of the queues that fill and drain with each commit.
+    pub(super) fn shrink_queues(&mut self) {
+        self.sealed.shrink();
+        self.transactions.shrink();
+        self.undo.shrink();
+    }
+
     /// Evicts the oldest bytes from memory until `wanted` are free, and returns how many are. They are then read from
     /// the WAL or from segments.
     pub fn evict(&mut self, wanted: usize) -> usize {

@@ -23,6 +23,8 @@ pub struct Faults {
     pub unreadable: Option<(Ino, u64)>,
     /// The size of the disk in blocks.
     pub capacity_blocks: u64,
+    /// That size is a quota: writes beyond it fail with `EDQUOT` instead of `ENOSPC`.
+    pub is_quota: bool,
 }
 
 impl Faults {

@@ -431,7 +431,7 @@ impl FileSystem {
         let needed = self.file_mut(ino)?.blocks_needed(offset, len);
         if needed > 0 && self.used_blocks + needed > self.faults.capacity_blocks {
             self.stats.refused_for_space += 1;
-            return Err(libc::ENOSPC);
+            return Err(if self.faults.is_quota { libc::EDQUOT } else { libc::ENOSPC });
         }
         self.used_blocks += needed;
         Ok(())

@@ -148,7 +148,7 @@ async fn append_all(request: &ParsedRequest<'_>, verifications: &Verifications, 
             if let Some(Err(rejected)) = appended.outcomes.last() {
                 let refused_batches = &request.broker.refused_batches;
                 if rejected.is_sent_again(batch.records) {
-                    refused_batches.add(batch, steady_ms());
+                    refused_batches.add(batch, rejected.error, steady_ms());
                 } else if !refused_batches.is_empty() {
                     refused_batches.give_up(batch, steady_ms());
                 }

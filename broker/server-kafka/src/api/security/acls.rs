@@ -150,8 +150,8 @@ async fn change<T: Clone + Send + Sync + 'static, R: Send + 'static>(
     parsed.into_iter().map(|element| element.and_then(|_| results.next()).ok_or_else(invalid)).collect()
 }
 
-/// Matching many filters against many ACLs takes seconds, which would stop the controller's heartbeats. So the decision is
-/// prepared on another thread, and the controller's thread repeats it only if the ACLs have changed meanwhile.
+/// Matching many filters against many ACLs takes seconds, for which all other changes would wait. So the decision is
+/// prepared before its turn, and is repeated only if the ACLs have changed meanwhile.
 async fn decide_on<T: Send + Sync + 'static, R: Send + 'static>(
     broker: &Arc<Broker>,
     elements: Arc<[T]>,

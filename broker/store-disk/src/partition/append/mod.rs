@@ -31,6 +31,13 @@ pub struct Appender<'a> {
     pub(super) partition: &'a Partition,
 }
 
+/// Who has written a batch. The broker's own batches, such as markers, are not refused for the budget of producers.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Author {
+    Client,
+    Broker,
+}
+
 impl Appender<'_> {
     /// Assigns offsets to a validated batch and submits it to the write-ahead log. The caller must have reserved room for it
     /// in the queues. With `until`, the result confirms when the batch has reached that stage.
@@ -43,7 +50,7 @@ impl Appender<'_> {
         now_ms: i64,
     ) -> Result<Accepted, Refused> {
         self.check_space_for(body.len() as u64)?;
-        self.assign_and_submit(batch, body, profile, until, now_ms)
+        self.assign_and_submit(Author::Client, batch, body, profile, until, now_ms)
     }
 
     /// Appends a batch that the broker itself writes to an internal topic. It may use the reserved disk space, and is
@@ -63,7 +70,7 @@ impl Appender<'_> {
         let profile = self.partition.settings().profile.clone();
         let reservation = self.partition.disk.admitting().force_reserve(&profile, Size::of(&batch, &body));
         let until = Some(Until::Committed);
-        let accepted = self.assign_and_submit(&batch, body, profile.index, until, now_ms)?;
+        let accepted = self.assign_and_submit(Author::Broker, &batch, body, profile.index, until, now_ms)?;
         if accepted.queued {
             reservation.submitted();
         }
@@ -96,6 +103,7 @@ impl Appender<'_> {
     /// acknowledged; with `None` it is acknowledged at once.
     fn assign_and_submit(
         self,
+        author: Author,
         batch: &BatchSummary,
         body: Bytes,
         profile: usize,
@@ -111,8 +119,14 @@ impl Appender<'_> {
         check_writable(&state)?;
         let log_start = state.log.first_offset();
 
+        if author == Author::Client {
+            self.partition.producer_states().admit(&state, &batch.header)?;
+        }
+
         let after_abort = self.abort_abandoned(&mut state, batch, now_ms);
-        match state.append(after_abort.as_ref().unwrap_or(batch), now_ms)? {
+        let appended = state.append(after_abort.as_ref().unwrap_or(batch), now_ms)?;
+        self.partition.producer_states().recount(&state);
+        match appended {
             Appended::Duplicate { base_offset, last_offset, append_time_ms, crc } => {
                 simulated_bug!(DuplicatesNotCommitted => until = Some(Until::Durable));
                 simulated_bug!(AnswerDuplicatesEarly => until = None);
@@ -138,21 +152,7 @@ impl Appender<'_> {
                 }
 
                 // Submit while the lock is held, so that entries are in the order of their offsets.
-                let entry = Entry {
-                    kind: EntryKind::Append,
-                    tp: self.partition.id,
-                    first: base_offset,
-                    last: last_offset,
-                    leader_epoch,
-                    records: batch.record_count as u32,
-                    // The write-ahead log sets the base offset and the leader epoch in its own copy of the batch.
-                    patch: true,
-                    is_quiet: self.count_written(body.len()),
-                    body,
-                    profile,
-                    is_from_leader: false,
-                    client: self.partition.arc(),
-                };
+                let entry = self.entry_for(batch, body, profile, base_offset, leader_epoch);
                 self.partition.bypass().submit_produced(entry, state.log.durable_end());
                 drop(state);
 
@@ -168,6 +168,33 @@ impl Appender<'_> {
                     original_crc: None,
                 })
             }
+        }
+    }
+
+    /// The entry of the write-ahead log for a batch that has got its offsets, beginning with `first`.
+    #[inline]
+    fn entry_for(
+        self,
+        batch: &BatchSummary,
+        body: Bytes,
+        profile: usize,
+        first: Offset,
+        leader_epoch: LeaderEpoch,
+    ) -> Entry {
+        Entry {
+            kind: EntryKind::Append,
+            tp: self.partition.id,
+            first,
+            last: first + i64::from(batch.record_count) - 1,
+            leader_epoch,
+            records: batch.record_count as u32,
+            // The write-ahead log sets the base offset and the leader epoch in its own copy of the batch.
+            patch: true,
+            is_quiet: self.count_written(body.len()),
+            body,
+            profile,
+            is_from_leader: false,
+            client: self.partition.arc(),
         }
     }
 

@@ -6,6 +6,7 @@ pub mod direct_writes;
 pub(crate) mod free_space;
 pub mod live_settings;
 pub mod observer;
+pub mod producer_memory;
 mod tail_cache;
 pub mod trash;
 pub(crate) mod work;
@@ -22,12 +23,14 @@ use chronik_logic_data::clock::Now;
 use chronik_logic_data::flow::bypass::{
     AwaitedBy, BypassMode, Conditions, QuietRuns, RUN_BYTES_USUAL, bypasses,
 };
+use chronik_logic_data::log::ProducerBudget;
 
 use self::bypass_threads::BypassThreads;
 use self::direct_writes::DirectWrites;
 use self::free_space::FreeSpace;
 use self::live_settings::LiveSettings;
 use self::observer::DataObserver;
+use self::producer_memory::ProducerMemory;
 use self::tail_cache::TailCache;
 use self::trash::Trash;
 use self::work::Work;
@@ -49,6 +52,7 @@ pub struct Disk {
     pub(crate) metrics: Arc<StorageMetrics>,
     pub bypass_threads: BypassThreads,
     pub direct_writes: DirectWrites,
+    pub producers: ProducerMemory,
     /// [`LiveSettings::bypass_bytes_min`], or 0 if that is not set; for the path of every batch.
     fixed_bypass_bytes: AtomicU64,
     /// The bytes of all runs that have bypassed the log since the start.
@@ -92,6 +96,7 @@ impl Disk {
             metrics: observer.metrics.clone(),
             bypass_threads: BypassThreads::default(),
             direct_writes: DirectWrites::default(),
+            producers: ProducerMemory::new(ProducerBudget::UNLIMITED, observer.metrics.producers.clone()),
             fixed_bypass_bytes: AtomicU64::new(u64::MAX),
             bypassed_bytes: AtomicU64::new(0),
             quiet_runs: QuietRuns::default(),
@@ -214,6 +219,11 @@ impl Disk {
     /// The memory limit for the newest records of all partitions.
     pub(crate) fn tail_bytes_max(&self) -> usize {
         self.tail_bytes_max
+    }
+
+    /// The part of that limit which is left for the records themselves.
+    pub(crate) fn cached_record_bytes_max(&self) -> usize {
+        self.tail_bytes_max.saturating_sub(self.tails.bookkeeping_bytes())
     }
 
     /// Registers newly cached bytes of a partition, up to `last_offset`, and evicts older ones if necessary.

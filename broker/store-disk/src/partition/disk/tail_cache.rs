@@ -8,8 +8,13 @@ use std::sync::{Arc, Mutex, MutexGuard, Weak};
 
 use chronik_base_protocol::ids::Offset;
 use chronik_base_threads::lock;
+use chronik_logic_data::log::Run;
+use chronik_logic_data::queues::shrink_if_sparse;
 
 use crate::partition::Partition;
+
+/// What a run takes besides its records: an entry here, and one in its partition's tail. Those queues are not always full.
+const BOOKKEEPING_BYTES: usize = (size_of::<Written>() + size_of::<Run>()) * 3 / 2;
 
 /// A run that was added to the tail of a partition.
 struct Written {
@@ -52,7 +57,14 @@ impl List {
         Written { partition: Arc::downgrade(partition), last_offset, bytes, number: self.next_number }
     }
 
+    fn bookkeeping_bytes(&self) -> usize {
+        (self.runs.len() + self.bypassed.len()) * BOOKKEEPING_BYTES
+    }
+
     fn take_next(&mut self) -> Option<Evicted> {
+        shrink_if_sparse(&mut self.runs);
+        shrink_if_sparse(&mut self.bypassed);
+
         let logged = self.runs.front();
         let goes_first = |bypassed: &mut Written| {
             logged.is_none_or(|logged| bypassed.number < logged.number || logged.is_only_in_wal())
@@ -109,13 +121,18 @@ impl TailCache {
         }
     }
 
-    /// Evicts the oldest runs while more than `bytes_max` are `cached`, and also while the list itself exceeds this size:
+    /// The part of the cache's memory that is not available for records. With very small runs, it is more than half.
+    pub fn bookkeeping_bytes(&self) -> usize {
+        self.list().bookkeeping_bytes()
+    }
+
+    /// Evicts the oldest runs while they and the `cached` buffers take more than `bytes_max`. The sizes in the list count, too:
     /// it still contains runs of deleted records, which would otherwise stay forever if nothing has to be evicted.
     pub fn evict(&self, bytes_max: usize, cached: impl Fn() -> usize) {
         loop {
             let next = {
                 let mut list = self.list();
-                if cached() + list.replayed_bytes <= bytes_max && list.bytes <= bytes_max {
+                if (cached() + list.replayed_bytes).max(list.bytes) + list.bookkeeping_bytes() <= bytes_max {
                     return;
                 }
                 list.take_next()

@@ -17,8 +17,8 @@ pub(crate) struct Tasks {
     pub truncations: Vec<(Arc<Partition>, LoggedRun)>,
     /// Deleted partitions, whose files are to be removed.
     pub removed: Vec<Arc<Partition>>,
-    /// Partitions were added or removed, or have other settings.
-    pub partitions_changed: bool,
+    /// Compacted partitions were added or removed, or their settings have changed.
+    pub compacted_changed: bool,
     /// Every WAL file is full.
     pub urgent: bool,
     /// A checkpoint should be written soon, because it releases files or stores which segments are damaged.

@@ -10,7 +10,7 @@ use chronik_base_protocol::ids::{BrokerId, Offset};
 use chronik_base_protocol::record_batch::{Batches, Crc};
 use chronik_logic_data::flow::bypass::AwaitedBy;
 use chronik_logic_data::internal_topics::INTERNAL_TOPICS;
-use chronik_logic_data::log::{Closed, Until};
+use chronik_logic_data::log::{Closed, RETRY_WINDOW_MS, Until};
 use chronik_logic_data::metadata::PartitionImage;
 use chronik_logic_data::replication::{Answer, Fetch, FetchResult, FollowError, RestartReason, Step, Window};
 use chronik_logic_data::simulated_bug;
@@ -332,7 +332,8 @@ impl Following<'_> {
             return Ok(Received::default());
         };
 
-        let entries = state.replicate(&batches, now_ms())?;
+        let written_ms = if source == Source::CatchUp { written_in_the_past_ms(&batches) } else { now_ms() };
+        let entries = state.replicate(&batches, written_ms)?;
         self.partition.appender().submit_all(&batches, &entries, source);
         if state.set_commit_limit(high_watermark, answer) {
             self.partition.listeners.wake();
@@ -343,4 +344,14 @@ impl Following<'_> {
         let _ = self.partition.deleter().begin_deletion(state, log_start);
         Ok(Received { has_records: !entries.is_empty(), leader_high_watermark: high_watermark })
     }
+}
+
+/// When the producers of batches that a replica copies from the leader's history count as having written them.
+///
+/// If all of them counted as recent, they would fill the budget, and the broker would refuse new producers. But clients choose the
+/// timestamps, so an old one makes a producer only just old enough to be forgotten when its memory is needed.
+fn written_in_the_past_ms(batches: &[u8]) -> i64 {
+    let now_ms = now_ms();
+    let timestamps = Batches::new(batches, Crc::Skip).flatten().map(|(header, _)| header.max_timestamp);
+    timestamps.max().map_or(now_ms, |newest_ms| newest_ms.clamp(now_ms - RETRY_WINDOW_MS, now_ms))
 }

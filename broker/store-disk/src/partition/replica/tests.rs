@@ -194,6 +194,33 @@ fn a_replica_is_behind_until_it_has_all_that_is_committed() {
 }
 
 #[test]
+fn the_producers_of_copied_history_can_be_forgotten() {
+    use chronik_base_clock::now_ms;
+    use chronik_base_protocol::ids::{ProducerEpoch, ProducerId};
+    use chronik_logic_data::log::RETRY_WINDOW_MS;
+
+    let mut storage = TestStorage::new();
+    let id = storage.create_topic("t");
+    let partition = storage.partition(id).unwrap();
+    let epoch = follow(&partition).leader_epoch;
+    for (offset, by, timestamp) in
+        [(0, FetchedBy::CatchingUp, 0), (1, FetchedBy::CatchingUp, now_ms()), (2, FetchedBy::Following, 0)]
+    {
+        let to = partition.follower().next_fetch(LEADER, by).unwrap();
+        let batch = BatchBuilder::new().at(offset, epoch).producer(ProducerId(offset), ProducerEpoch(0), 0);
+        let batches = batch.record(timestamp, None, None).build().into();
+        let found = FetchResult::Records { batches, high_watermark: 2, log_start: 0, held_from: None };
+        partition.follower().fetch_answered(Answer { to, found }).unwrap();
+        storage.settle();
+    }
+
+    let producers = partition.producer_states();
+    assert_eq!(producers.expire(&now_ms().into(), 2 * RETRY_WINDOW_MS), 0);
+    assert_eq!(producers.expire(&now_ms().into(), RETRY_WINDOW_MS), 1);
+    assert!(producers.active().iter().all(|producer| producer.id != ProducerId(0)));
+}
+
+#[test]
 fn a_damaged_replica_is_replaced_by_its_leaders_records() {
     let mut storage = TestStorage::new();
     let id = storage.create_topic("t");

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use chronik_base_protocol::ids::{LeaderEpoch, Offset};
 use chronik_logic_data::log::{
-    AbortedTransaction, FirstBatch, PRODUCERS_MIN, PartitionLog, ProducerStateMap, Removals, StartState,
+    AbortedTransaction, FirstBatch, PartitionLog, ProducerStateMap, Removals, StartState,
 };
 
 use crate::partition::read::results::end_of_batches;
@@ -16,6 +16,8 @@ use crate::segments::Damaged;
 /// Each object has a snapshot of the producers. A large snapshot omits producers that have been idle for this long, which
 /// is far longer than clients retry.
 const PRODUCERS_SILENT_MS: i64 = 3_600_000;
+/// A snapshot with more producers than this is large.
+const PRODUCERS_FEW: usize = 1_000;
 
 /// A leader's log at one moment.
 #[derive(Clone, Copy, Debug)]
@@ -109,7 +111,7 @@ impl Uploader<'_> {
             (log.aborted_between(base, end), log.state_at(end), (!is_copy).then(|| log.producers().clone()))
         };
         let mut producers = newest.iter().fold(producers, ProducerStateMap::awaiting_markers);
-        if producers.len() > PRODUCERS_MIN {
+        if producers.len() > PRODUCERS_FEW {
             producers.expire(self.partition.disk.now(), PRODUCERS_SILENT_MS);
         }
         (aborted, StartState { producers: producers.encode().into(), ..state })

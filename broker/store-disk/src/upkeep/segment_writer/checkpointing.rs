@@ -2,17 +2,16 @@
 //! `upkeep/checkpoints` writes its files.
 
 use std::io;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use chronik_base_protocol::ids::{ByPartition, WalPosition};
+use chronik_base_protocol::ids::WalPosition;
 use chronik_logic_data::simulated_bug;
 use chronik_logic_data::store::checkpoint::Checkpoint;
 
 use super::SegmentWriter;
-use crate::partition::Partition;
+use crate::capacity::is_disk_full;
+use crate::partition::Partitions;
 use crate::partition::replica::truncation;
-use crate::wal::files::is_disk_full;
 
 /// Unless WAL files are needed, the log grows by this multiple of a checkpoint's size before the next one.
 const BYTES_PER_CHECKPOINT_BYTE: u64 = 64;
@@ -93,7 +92,7 @@ impl SegmentWriter {
 
     fn write_checkpoint(&mut self) -> io::Result<()> {
         let delivered = self.disk.wal.delivered();
-        let all: ByPartition<Arc<Partition>> = self.partitions.load().as_ref().clone();
+        let all = self.partitions.load_full();
 
         // Files released after this point may be part of this checkpoint, and have to wait for the next one.
         self.collect_released_files(&all);
@@ -114,7 +113,7 @@ impl SegmentWriter {
         // Only now that it is durable may anything go that the previous checkpoint needed (invariant 11).
         self.released_to = position;
         self.obsolete.append(&mut self.released);
-        for (id, partition) in &all {
+        for (id, partition) in all.iter() {
             partition.checkpointing().stored(&checkpoint.partitions[id]);
         }
         let completed = self.complete_truncations(&all, &checkpoint);
@@ -126,7 +125,7 @@ impl SegmentWriter {
     }
 
     /// Notes the files that the partitions no longer need, and from when on they may be removed.
-    fn collect_released_files(&mut self, all: &ByPartition<Arc<Partition>>) {
+    fn collect_released_files(&mut self, all: &Partitions) {
         for partition in all.values() {
             partition.checkpointing().release_deleted();
         }
@@ -146,11 +145,7 @@ impl SegmentWriter {
     }
 
     /// Lets the partitions continue whose truncation this durable checkpoint has recorded.
-    fn complete_truncations(
-        &mut self,
-        all: &ByPartition<Arc<Partition>>,
-        checkpoint: &Checkpoint,
-    ) -> io::Result<()> {
+    fn complete_truncations(&mut self, all: &Partitions, checkpoint: &Checkpoint) -> io::Result<()> {
         if self.truncating {
             self.remove_obsolete_of(all.values().filter(|partition| partition.status().is_truncating()));
         }

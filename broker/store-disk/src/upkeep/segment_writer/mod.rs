@@ -33,9 +33,9 @@ use self::helpers::Helpers;
 use self::pass::TurnResult;
 pub(crate) use self::removal::remove_deleted;
 use super::checkpoints::CheckpointWriter;
+use crate::capacity::is_disk_full;
 use crate::partition::disk::Disk;
 use crate::partition::{Partition, PartitionMap};
-use crate::wal::files::is_disk_full;
 
 /// A partition is written without waiting for a checkpoint once it has this many bytes that are only in the WAL, or this part of
 /// a larger cache.
@@ -88,6 +88,8 @@ pub struct SegmentWriter {
     started: Instant,
     /// The end of the log when the writer last began to write all partitions. At first, the oldest replayed record.
     written_to: WalPosition,
+    /// The end of the log when [`SegmentWriter::write_early`] last checked all partitions, and found none to write.
+    none_due_at: WalPosition,
     /// The end of the log at startup.
     replayed_to: WalPosition,
     /// From this end of the log on, writing all partitions is followed by a checkpoint.
@@ -134,6 +136,7 @@ impl SegmentWriter {
             closing_early: None,
             started: Instant::now(),
             written_to: oldest.unwrap_or(delivered),
+            none_due_at: WalPosition(0),
             replayed_to: delivered,
             next_checkpoint: delivered,
             released_to: WalPosition(0),
@@ -217,7 +220,7 @@ impl SegmentWriter {
     /// Whether it is time to write all partitions.
     fn is_behind(&self) -> bool {
         let lag = self.disk.wal.delivered().0.saturating_sub(self.written_to.0);
-        lag >= copy_lag(self.write_window_bytes().min(self.disk.tail_bytes_max() as u64))
+        lag >= copy_lag(self.write_window_bytes().min(self.disk.cached_record_bytes_max() as u64))
             || self.planner.pressure() > Pressure::NONE
     }
 
@@ -295,8 +298,17 @@ impl SegmentWriter {
     /// Writes partitions that grow fast, and those whose newest records are to be compacted soon, without a checkpoint.
     /// Recovery replays everything after the last checkpoint, even if it is already in the segments.
     pub(crate) fn write_early(&mut self) -> io::Result<()> {
-        let unwritten = self.disk.work.lock().unwritten.clone();
         let now_ms = self.disk.now_ms();
+        let delivered = self.disk.wal.delivered();
+        let early_bytes = WRITE_EARLY_BYTES.max(self.write_window_bytes() / WRITE_EARLY_PART);
+
+        // No partition has grown more than the log, so a light load does not have all of them checked in each round.
+        let may_have_grown = delivered.0.saturating_sub(self.none_due_at.0) >= early_bytes / 4;
+        let candidates = if may_have_grown {
+            self.disk.work.lock().unwritten.clone()
+        } else {
+            self.closing_early().to_vec()
+        };
 
         let is_awaited = |partition: &Partition| {
             self.closes_early(partition).is_some_and(|age_ms| {
@@ -304,13 +316,15 @@ impl SegmentWriter {
                 written_ms.is_none_or(|at| now_ms.saturating_sub(at) > age_ms)
             })
         };
-        let early_bytes = WRITE_EARLY_BYTES.max(self.write_window_bytes() / WRITE_EARLY_PART);
         let is_due = |partition: &&Arc<Partition>| match partition.wal_only_bytes() {
             0 => false,
             bytes => bytes >= early_bytes || is_awaited(partition),
         };
 
-        let due: Vec<Arc<Partition>> = unwritten.iter().filter(is_due).cloned().collect();
+        let due: Vec<Arc<Partition>> = candidates.iter().filter(is_due).cloned().collect();
+        if may_have_grown && due.is_empty() {
+            self.none_due_at = delivered;
+        }
         self.write_partitions(&due, self.disk.wal.delivered(), YIELD_AFTER_BYTES).map(drop)
     }
 

@@ -18,8 +18,8 @@ use chronik_logic_data::flow::pacing::{
 use super::SegmentWriter;
 use super::read_back::ReadBack;
 use super::turn::{Turn, Written};
+use crate::capacity::is_disk_full;
 use crate::partition::Partition;
-use crate::wal::files::is_disk_full;
 
 /// The most memory for records that are read back from the write-ahead log, or half of the write window if that is less.
 const READ_BACK_BYTES_MAX: u64 = 64 << 20;

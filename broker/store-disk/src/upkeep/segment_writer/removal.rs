@@ -41,5 +41,9 @@ pub(crate) fn remove_deleted(partitions: &[Arc<Partition>]) {
         if let Err(e) = partition.segment_files().remove_all() {
             tracing::warn!(partition = partition.name(), "cannot remove the files of a deleted topic: {e}");
         }
+        for topic_dir in partition.segment_files().dirs().iter().filter_map(|dir| dir.parent()) {
+            // This fails as long as other partitions of the topic are in it.
+            let _ = std::fs::remove_dir(topic_dir);
+        }
     }
 }

@@ -19,9 +19,10 @@ impl SegmentWriter {
         }
     }
 
-    /// The partitions whose segments may have to be closed early. The list is rebuilt only after partitions or settings change.
+    /// The partitions whose segments may have to be closed early. The list is rebuilt only after compacted partitions or
+    /// settings change.
     pub(crate) fn closing_early(&mut self) -> Arc<[Arc<Partition>]> {
-        let has_changed = std::mem::take(&mut self.disk.work.lock().partitions_changed);
+        let has_changed = std::mem::take(&mut self.disk.work.lock().compacted_changed);
         let known = self.closing_early.take().filter(|_| !has_changed);
         let closing_early = known.unwrap_or_else(|| {
             let all = self.partitions.load();

@@ -95,28 +95,6 @@ fn expired_producers_leave_the_checkpoint() {
 }
 
 #[test]
-fn producers_beyond_the_budget_are_forgotten_in_every_copy_of_their_state() {
-    let mut storage = TestStorage::new();
-    let id = storage.create_topic("t");
-    let append = |storage: &mut TestStorage, producer| {
-        let mut batch = BatchBuilder::new().producer(Producer { id: producer, epoch: 0 }, 0);
-        batch.push(NewRecord { timestamp: 0, key: None, value: None, headers: &[] });
-        storage.append(&storage.partition(id).unwrap(), &batch.build()).unwrap().1.queued
-    };
-    for first in (0..3000).step_by(100) {
-        (first..first + 100).for_each(|producer| assert!(append(&mut storage, producer)));
-        storage.settle();
-    }
-    let budget = chronik_logic_data::log::ProducerBudget::of_bytes(1 << 20);
-    assert_eq!(storage.limit_producers(budget), Some(1000));
-    assert_eq!(storage.limit_producers(budget), None);
-    storage.checkpoint(true).unwrap();
-    storage.restart();
-    assert_eq!(storage.partition(id).unwrap().producer_states().segment_producers_and_end().0.len(), 1000);
-    assert!((2000..3000).all(|producer| !append(&mut storage, producer)), "retries are recognized");
-}
-
-#[test]
 fn producers_are_refused_as_soon_as_a_segment_finds_no_space() {
     let mut storage = TestStorage::new();
     let id = storage.create_topic("t");
@@ -162,6 +140,8 @@ fn partitions_that_are_not_compacted_are_not_looked_at_every_second() {
         });
         assert_eq!(storage.closing_early(), expected);
     }
+    storage.configure(first, |config| config.cleanup.compact = false);
+    assert_eq!(storage.closing_early(), 1);
 }
 
 /// Retention is checked every five minutes by default, which would be late for a topic whose segments are closed after
@@ -197,6 +177,56 @@ fn compaction_does_not_wait_for_a_retention_check() {
         assert_eq!(offsets(&storage), expected);
         storage.pass_time(101);
     }
+}
+
+/// Regression test: a compacted segment that took new records after a restart was never closed by its age.
+#[test]
+fn compaction_continues_after_a_restart() {
+    let mut storage = TestStorage::new();
+    let id = storage.create_topic("t");
+    for end in [2, 4] {
+        storage.configure(id, |config| {
+            config.cleanup.compact = true;
+            config.compaction.max_lag_ms = 100;
+        });
+        let partition = storage.partition(id).unwrap();
+        for _ in 0..2 {
+            let mut batch = BatchBuilder::new();
+            batch.push(NewRecord {
+                timestamp: storage.now_ms(),
+                key: Some(b"k"),
+                value: Some(b"v"),
+                headers: &[],
+            });
+            storage.append(&partition, &batch.build()).unwrap();
+            storage.settle();
+        }
+        for _ in 0..3 {
+            storage.pass_time(101);
+            storage.prepare_compaction();
+            storage.compact();
+        }
+        assert_eq!(partition.compaction().cleaned_to(), end);
+
+        drop(partition);
+        storage.checkpoint(true).unwrap();
+        storage.restart();
+    }
+}
+
+#[test]
+fn a_deleted_topic_leaves_no_directory() {
+    let mut storage = TestStorage::new();
+    let ids = storage.create_partitions("t", 2);
+    produce_single_records(&mut storage, &ids, 1);
+    storage.checkpoint(true).unwrap();
+    let partitions: Vec<_> = ids.iter().map(|id| storage.partition(*id).unwrap()).collect();
+    let topics = partitions[0].disk.data_dir.join("topics");
+    assert_eq!(topics.read_dir().unwrap().count(), 1);
+
+    storage.delete_topic("t");
+    remove_deleted(&partitions);
+    assert_eq!(topics.read_dir().unwrap().count(), 0);
 }
 
 /// Writes a single record to each partition in turn, each in a group of its own.

@@ -9,9 +9,9 @@ use chronik_logic_data::simulated_bug;
 
 use super::read_back::ReadBack;
 use super::writing::{SegmentWrite, UnreadableWal};
+use crate::capacity::is_disk_full;
 use crate::partition::Partition;
 use crate::partition::upkeep::{Remedy, WriteFailure};
-use crate::wal::files::is_disk_full;
 
 /// For this long, a partition's records may fail to reach its segments before something else is tried.
 pub(super) const WRITE_RETRY_PERIOD: Duration = Duration::from_secs(5);

@@ -24,7 +24,6 @@ pub struct SegmentWrite<'a> {
     partition: &'a Arc<Partition>,
     limits: Limits,
     state: log::SegmentWriteProgress,
-    producers_max: usize,
     read_back: Arc<ReadBack>,
     /// The offset at which this write began.
     first: Offset,
@@ -37,16 +36,10 @@ impl<'a> SegmentWrite<'a> {
         let limits = Limits { divides_chunks, ..Limits::of(&partition.settings().topic) };
         let (producers, next) = partition.producer_states().segment_producers_and_end();
         let synced_end = partition.segment_writing().synced_end();
-
-        // The records also name the producers that the log has forgotten since.
-        let producers_max = producers.limit();
-        let known = partition.producer_states().count();
-        let producers = producers.with_limit(producers_max.min(known + known / 4 + log::PRODUCERS_MIN));
         SegmentWrite {
             partition,
             limits,
             state: log::SegmentWriteProgress::begin(producers, next, synced_end),
-            producers_max,
             read_back: Arc::default(),
             first: next,
         }
@@ -90,6 +83,10 @@ impl<'a> SegmentWrite<'a> {
             });
         }
 
+        // The records also name the producers that the log has forgotten since.
+        let states = self.partition.producer_states();
+        self.state.forget_producers(states.count(), || states.current());
+
         if let Some(first) = batches.first {
             let chunk = Chunk { pieces: &batches.into_pieces(), first, next: self.state.next(), now_ms };
             self.partition.segment_writing().append_chunk(&chunk, &self.limits)?;
@@ -123,7 +120,7 @@ impl<'a> SegmentWrite<'a> {
         let (producers, end) = self.state.finish();
         self.partition.segment_writing().flush_segments()?;
 
-        self.partition.segment_writing().sync_segments(producers.with_limit(self.producers_max))?;
+        self.partition.segment_writing().sync_segments(producers)?;
         self.partition.segment_writing().in_segments(end).map_err(io::Error::other)
     }
 
@@ -160,8 +157,7 @@ impl<'a> SegmentWrite<'a> {
 
         writing.append_chunk(&Chunk { pieces: &batches.into_pieces(), first, next, now_ms }, &self.limits)?;
         writing.flush_bypassing(is_quiet)?;
-        let producers = [producers_before, producers].map(|state| state.with_limit(self.producers_max));
-        writing.sync_bypassing(first, bytes, producers)
+        writing.sync_bypassing(first, bytes, [producers_before, producers])
     }
 }
 

@@ -5,6 +5,7 @@ use chronik_logic_data::internal_topics::{OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
 use chronik_store_disk::partition::Partition;
 use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
 use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
+use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
 use kafka_protocol::messages::{FetchRequest, ListOffsetsRequest, MetadataRequest};
 
 use super::*;
@@ -227,11 +228,49 @@ async fn a_large_description_is_charged_until_it_is_sent() {
     client.send(4, &request).await;
 
     let until_used = async |is_reached: fn(u64) -> bool| {
-        while !is_reached(budget.used_bytes()) {
+        while !is_reached(fixture.broker.response_memory.used()) {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     };
     tokio::time::timeout(Duration::from_secs(60), until_used(|bytes| bytes > 8 << 20)).await.unwrap();
     client.answered().await.unwrap();
     tokio::time::timeout(Duration::from_secs(60), until_used(|bytes| bytes == 0)).await.unwrap();
+}
+
+#[tokio::test]
+async fn the_metadata_of_all_topics_is_built_only_as_fast_as_clients_read_it() {
+    let fixture = Fixture::with(&[("chronik.request.memory.bytes", "8388608")]).await;
+    fixture.create_topic("t", 1).await;
+    fixture.create_topic("wide", 10_000).await;
+    let (budget, memory) = (small_budget(&fixture), &fixture.broker.response_memory);
+
+    // Together, the responses are more than the sockets take.
+    const REQUESTS: i32 = 6;
+    let mut clients = Vec::new();
+    for _ in 0..8 {
+        let mut client = Client::sharing(&fixture, &budget).await;
+        for _ in 0..REQUESTS {
+            client.send(12, &MetadataRequest::default().with_topics(None)).await;
+        }
+        clients.push(client);
+    }
+    until(|| memory.has_waiters()).await;
+
+    let mut other = Client::sharing(&fixture, &budget).await;
+    let topic = MetadataRequestTopic::default().with_name(Some(name().into()));
+    other.send(12, &MetadataRequest::default().with_topics(Some(vec![topic]))).await;
+    assert_eq!(other.answered().await, Some(0), "a request for one topic does not wait");
+    other
+        .send(7, &kafka_protocol::messages::OffsetFetchRequest::default().with_topics(Some(Vec::new())))
+        .await;
+    assert_eq!(other.answered().await, Some(1), "nor does a consumer that needs its offsets");
+
+    let read_all = async |mut client: Client| {
+        for number in 0..REQUESTS {
+            assert!(memory.used() <= memory.limit() as u64, "{}", memory.used());
+            assert_eq!(client.answered().await, Some(number));
+        }
+    };
+    futures::future::join_all(clients.into_iter().map(read_all)).await;
+    until(|| memory.used() == 0).await;
 }
