@@ -159,12 +159,14 @@ async fn a_copy_stops_at_a_record_that_the_broker_rejects() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn input_that_means_something_else_is_converted_or_gets_a_message() -> Result<()> {
+async fn input_that_means_something_else_is_converted_or_refused() -> Result<()> {
     let cluster = Cluster::new(1, "")?;
     let wide: Vec<u8> = "\u{feff}a\r\nb\r\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
     let json = br#"{"headers":[],"key":null,"offset":0,"partition":0,"timestamp":1,"value":"\\xff"}"#;
-    let cases: [(&str, &[u8], &str, &str); 6] = [
-        ("-k A17", b"xA17y\n", "For a fixed key, as in kcat, use --key", "x=y;"),
+    let cases: [(&str, &[u8], &str, &str); 8] = [
+        ("-k A17", b"xA17y\n", "For a fixed key, as in kcat, use --key", ""),
+        ("--acks all", b"\x1f\x8b\x08a\nb", "looks compressed with gzip", ""),
+        ("--format value", b"{\n}\n", "2 records sent", "={;=};"),
         ("-k :", b"x:y\n", "1 record sent", "x=y;"),
         ("--key A17", b"xA17y\n", "1 record sent", "A17=xA17y;"),
         ("--acks all", &wide, "The input is UTF-16", "=a;=b;"),
@@ -182,12 +184,18 @@ async fn input_that_means_something_else_is_converted_or_gets_a_message() -> Res
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_partition_that_ends_before_the_wanted_offset_is_named() -> Result<()> {
+async fn records_that_are_missing_make_the_command_fail() -> Result<()> {
     let cluster = Cluster::new(1, "")?;
     cluster.expect("topics create t --partitions 1", "").await?;
     cluster.shell.output("produce t", b"a\nb\n")?;
     assert_eq!(cluster.shell.run("consume t --before-offset 2", b"")?.stderr, b"");
-    let said = String::from_utf8(cluster.shell.run("consume t --before-offset 3", b"")?.stderr)?;
-    assert_eq!(said, "Not all offsets before 3 can be read. The records end in t-0 at 2.\n");
+    let said = cluster.shell.refusal("consume t --before-offset 3", b"")?;
+    assert_eq!(said, "chronik: some records could not be read: t-0 ends at offset 2\n");
+
+    cluster.expect("groups reset-offsets g --topic t --to-earliest", "").await?;
+    cluster.shell.output("topics delete-records t --partition 0 --before-offset 1", b"")?;
+    let output = cluster.shell.run("consume t --group g", b"")?;
+    assert_eq!((output.status.code(), output.stdout), (Some(1), b"b\n".to_vec()));
+    assert!(String::from_utf8(output.stderr)?.ends_with("t-0 has skipped offsets 0 to 0\n"));
     Ok(())
 }

@@ -39,11 +39,15 @@ async fn offsets_are_saved_restored_and_copied() -> Result<()> {
     run("reset-offsets shared --share --from-group g")?;
     assert_eq!(run("export-offsets shared")?, saved);
 
-    // A bad line changes nothing, and an offset beyond the end is named.
+    // A bad line changes nothing, and an offset beyond the end needs a flag.
     std::fs::write(&file, "a,0,0\nmissing,0,0\n")?;
     assert!(cluster.shell.refusal(&restore, b"")?.contains("missing"));
     std::fs::write(&file, "b,0,9\n")?;
-    assert_eq!(cluster.shell.run(&restore, b"")?.stderr, b"b-0 has no offset 9; the nearest is 3.\n");
+    assert!(cluster.shell.refusal(&restore, b"")?.contains("No offset was reset"));
+    assert_eq!(
+        cluster.shell.run(&format!("{restore} --nearest"), b"")?.stderr,
+        b"b-0 has no offset 9; the nearest is 3.\n"
+    );
     assert_eq!(run("export-offsets g")?, "a,0,1\nb,0,3\n");
     Ok(())
 }

@@ -102,6 +102,8 @@ async fn a_blocked_reader_holds_up_no_commit_no_rebalance_and_no_signal() -> Res
     fill(&cluster, 2).await?;
     let (mut reader, writer) = std::io::pipe()?;
     let mut blocked = Tool::start(&cluster, "consume t --group g", writer, Stdio::inherit())?;
+    let mut of_first = String::new();
+    (&mut reader).take(10_000).read_to_string(&mut of_first)?;
     eventually(async || {
         let group = describe(&cluster, "g")?;
         ensure!(sum(&group, "offset") > 0, "{group}");
@@ -112,14 +114,12 @@ async fn a_blocked_reader_holds_up_no_commit_no_rebalance_and_no_signal() -> Res
     let of_second = cluster.shell.output("consume t --group g", b"")?;
     blocked.signal(Signal::TERM)?;
     assert!(blocked.wait()?.success());
-    let mut of_first = String::new();
-    reader.read_to_string(&mut of_first)?;
 
     let group = describe(&cluster, "g")?;
     assert_eq!(group["members"].as_array().map(Vec::len), Some(0));
     let of_last = cluster.shell.output("consume t --group g", b"")?;
-    let mut printed = numbers(&[of_first, of_second.clone(), of_last].concat())?;
-    printed.sort_unstable();
+    // What is left in the first one's pipe is never read.
+    let printed = BTreeSet::from_iter(numbers(&[of_first, of_second.clone(), of_last].concat())?);
     assert!(!of_second.is_empty() && printed.into_iter().eq(0..RECORDS), "{group}");
     Ok(())
 }
@@ -137,19 +137,17 @@ async fn an_interrupt_right_after_the_start_ends_a_member() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_blocked_share_member_ends_at_a_signal_and_accepts_only_what_it_has_written() -> Result<()> {
+async fn a_blocked_share_member_ends_at_a_signal_and_accepts_nothing_that_was_not_read() -> Result<()> {
     let cluster = Cluster::new(1, "")?;
     fill(&cluster, 1).await?;
     cluster.expect("groups reset-offsets g --share --topic t --to-earliest", "").await?;
-    let (mut reader, writer) = std::io::pipe()?;
+    let (reader, writer) = std::io::pipe()?;
     let mut blocked = Tool::start(&cluster, "consume t --share-group g", writer, Stdio::inherit())?;
-    until("a full pipe", TIMEOUT, || Ok(rustix::io::ioctl_fionread(&reader)? > 60_000))?;
+    until("records in the pipe", TIMEOUT, || Ok(rustix::io::ioctl_fionread(&reader)? > 0))?;
 
     blocked.signal(Signal::INT)?;
     assert!(blocked.wait()?.success());
-    let mut printed = String::new();
-    reader.read_to_string(&mut printed)?;
-    assert!(sum(&describe(&cluster, "g")?, "offset") <= numbers(&printed)?.len() as u64);
+    assert_eq!(sum(&describe(&cluster, "g")?, "offset"), 0);
     Ok(())
 }
 
@@ -303,7 +301,7 @@ async fn a_member_that_follows_reads_a_new_partition_from_its_start() -> Result<
     cluster.shell.output("topics alter t --partitions 2", b"")?;
     cluster.shell.output("produce t --partition 1", b"first")?;
     tool.signal(Signal::CONT)?;
-    assert!(tool.wait()?.success());
     assert_eq!(std::io::read_to_string(reader)?, "first\n");
+    assert!(tool.wait()?.success());
     Ok(())
 }

@@ -215,9 +215,12 @@ fn only_printed_records_count_as_the_last(shell: &Shell, broker: &Server) -> Res
         producer.end(commit)?;
     }
     producer.produce("open")?;
+    let properties = tempfile::NamedTempFile::new()?;
+    std::fs::write(&properties, "isolation.level=read_uncommitted\n")?;
     for (flags, printed) in [
-        ("--offset -3", "c\ny\nopen\n"),
-        ("--offset -2 --isolation-level read_committed", "b\nc\n"),
+        ("--offset -3 --isolation-level read_uncommitted", "c\ny\nopen\n"),
+        (&format!("--offset -1 --consumer.config {}", properties.path().display()), "open\n"),
+        ("--offset -2", "b\nc\n"),
         ("--offset -4 --isolation-level read_committed", "a\nb\nc\n"),
         ("--offset -1 --isolation-level read_committed --timeout-ms 1", "c\n"),
         ("--offset -0", ""),
@@ -257,14 +260,22 @@ async fn offsets_move_to_a_time(shell: &Shell, broker: &Server) -> Result<()> {
     let expected = json!([{ "topic": "times", "partition": 0, "before": 3, "now": 1 }]);
     ensure!(serde_json::from_str::<Value>(&shown)? == expected, "{shown}");
     ensure!(client.committed("g").await? == [offset(3)], "--dry-run changes nothing");
+    for (flags, why) in [
+        ("--to-earliest", "add --execute"),
+        ("--to-offset 4 --execute", "times-0 has no offset 4; the nearest is 3"),
+        ("--to-time 2099-01-01 --execute", "is in the future"),
+    ] {
+        let refusal = shell.refusal(&format!("{reset} {flags}"), b"")?;
+        ensure!(refusal.contains(why), "{refusal}");
+    }
     let seconds = shell.refusal(&format!("{reset} --to-time 1704153600"), b"")?;
     ensure!(seconds.contains("for 2024-01-02 00:00:00.000, append 000"), "{seconds}");
     for (time, expected) in [
         ("--to-datetime 2024-01-02T00:00:00.001", 2),
         ("--to-time 1704153600000", 1),
-        ("--by-duration P1D --execute", 3),
+        ("--by-duration P1D", 3),
     ] {
-        shell.output(&format!("{reset} {time}"), b"")?;
+        shell.output(&format!("{reset} {time} --execute"), b"")?;
         ensure!(client.committed("g").await? == [offset(expected)], "{time}");
     }
     Ok(())
@@ -414,6 +425,9 @@ async fn the_oldest_records_are_deleted_by_offset_by_time_or_all() -> Result<()>
         shell.output("consume --topic t", b"")
     };
 
+    for time in ["2099-01-01", "20270107120000"] {
+        shell.refusal(&format!("topics delete-records t --before-time {time}"), b"")?;
+    }
     ensure!(left_after("--all --dry-run")? == "a\nb\nc\nd\n");
     ensure!(left_after("--partition 0 --before-offset 1")? == "b\nc\nd\n");
     ensure!(left_after("--partition 0 --before-offset 0")? == "b\nc\nd\n");

@@ -1,5 +1,5 @@
 //! A client's properties, as Kafka's tools take them with `--command-config`, and cluster links for their source. Only the keys
-//! for the connection have an effect.
+//! for the connection and `isolation.level` have an effect.
 
 use std::collections::BTreeMap;
 use std::path::{Component, Path};
@@ -24,6 +24,8 @@ const TRUST_FILES: [&str; 2] = ["ssl.truststore.location", "ssl.ca.location"];
 pub struct ClientConfig {
     /// The servers that the properties name, separated by commas.
     pub bootstrap: Option<String>,
+    /// The value of `isolation.level`, which only a consumer checks.
+    pub isolation_level: Option<String>,
     /// Whether the Kafka listener uses TLS.
     pub uses_tls: bool,
     /// An admin server may need it even if that listener does not, so an error counts only when it is used.
@@ -65,9 +67,10 @@ impl ClientConfig {
 
         // The second is librdkafka's other name for it.
         let bootstrap = all.get("bootstrap.servers").or(all.get("metadata.broker.list")).cloned();
+        let isolation_level = all.get("isolation.level").cloned();
         match load(Settings::new(all, "")) {
             Err(why) if uses_tls => Err(why),
-            tls => Ok(ClientConfig { bootstrap, uses_tls, tls: Some(tls), login }),
+            tls => Ok(ClientConfig { bootstrap, isolation_level, uses_tls, tls: Some(tls), login }),
         }
     }
 

@@ -7,12 +7,21 @@ use thiserror::Error;
 
 /// Numbers in this range are in the first years of the seventies as milliseconds, and in 1973 or later as seconds.
 const LIKELY_SECONDS: std::ops::Range<i64> = 100_000_000..100_000_000_000;
+/// The years 2000 to 2099. Other numbers are dates without separators, or in another unit.
+const PLAUSIBLE_MILLISECONDS: std::ops::Range<i64> = 946_684_800_000..4_102_444_800_000;
 
 /// Why a text is not a time or a duration.
 #[derive(Debug, Error, PartialEq, Eq)]
 pub enum TimeError {
     #[error("as milliseconds since 1970 this is {as_milliseconds}; for {as_seconds}, append 000")]
     LikelySeconds { as_milliseconds: String, as_seconds: String },
+    #[error(
+        "a number means milliseconds since 1970, and this one is not between the years 2000 and 2099; write a date such as \
+         2026-11-23T15:04:05Z instead"
+    )]
+    Implausible,
+    #[error("{0} UTC is in the future")]
+    InTheFuture(String),
     #[error(
         "expected a date such as 2026-11-23 or 2026-11-23T15:04:05Z (UTC unless it has an offset), a time \
          such as '2h ago', or milliseconds since 1970"
@@ -29,7 +38,7 @@ pub enum TimeError {
 /// Reads a time: a date with or without the time of day, how long ago, or milliseconds since 1970.
 ///
 /// # Errors
-/// When it is none of these, before 1970, or probably in seconds.
+/// When it is none of these, before 1970, or a number other than 0 that is not in this century.
 pub fn parse(text: &str) -> Result<i64, TimeError> {
     let text = text.trim();
     let time = match text.parse::<i64>() {
@@ -39,6 +48,9 @@ pub fn parse(text: &str) -> Result<i64, TimeError> {
                 as_seconds: show(number * 1000),
             });
         }
+        Ok(number) if number > 0 && !PLAUSIBLE_MILLISECONDS.contains(&number) => {
+            return Err(TimeError::Implausible);
+        }
         Ok(milliseconds) => Some(milliseconds),
         Err(_) if names_only_a_zone(text) => return Err(TimeError::ZoneWithoutOffset),
         Err(_) => {
@@ -47,6 +59,15 @@ pub fn parse(text: &str) -> Result<i64, TimeError> {
     };
     let time = time.ok_or(TimeError::NotATime)?;
     if time < 0 { Err(TimeError::Before1970) } else { Ok(time) }
+}
+
+/// Reads a time for a command that deletes or skips all records before it.
+///
+/// # Errors
+/// As [`parse`], and when the time is in the future.
+pub fn parse_past(text: &str) -> Result<i64, TimeError> {
+    let time = parse(text)?;
+    if time > Timestamp::now().as_millisecond() { Err(TimeError::InTheFuture(show(time))) } else { Ok(time) }
 }
 
 /// Reads how long ago a time was, as in Kafka's `--by-duration P1DT2H`.
@@ -111,7 +132,6 @@ mod tests {
             ("2000-02-29", 951_782_400_000),
             ("2000-02-29T00:00", 951_782_400_000),
             ("0", 0),
-            ("1000", 1_000),
         ] {
             assert_eq!(parse(text), Ok(expected), "{text}");
         }
@@ -134,6 +154,20 @@ mod tests {
             refused.contains("1970-01-21 18:44:06.245; for 2026-11-23 15:04:05.000, append 000"),
             "{refused}"
         );
+    }
+
+    #[test]
+    fn a_number_is_a_time_only_in_this_century() {
+        for text in ["20270107", "202701071200", "20270107120000", "1795446245678000", "1795446245678000000"]
+        {
+            assert_eq!(parse(text), Err(TimeError::Implausible), "{text}");
+        }
+    }
+
+    #[test]
+    fn the_future_is_refused_where_it_would_mean_all_records() {
+        assert!(matches!(parse_past("2099-01-01"), Err(TimeError::InTheFuture(_))));
+        assert!(parse_past("1ms ago").is_ok());
     }
 
     #[test]

@@ -7,6 +7,7 @@ mod last;
 mod member;
 pub(super) mod output;
 mod partitions;
+mod pipe;
 pub(super) mod poll;
 mod reader;
 mod round;
@@ -14,24 +15,25 @@ mod share;
 mod subscription;
 mod template;
 
+use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::io::IsTerminal;
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, anyhow, ensure};
 use chronik_client::{Client, ShareMember, Topic};
 use chronik_server_startup::Signals;
-use clap::Args;
+use clap::{Args, ValueEnum};
 
 use self::cursor::{End, OffsetReset, Start, start};
 use self::format::{Format, FormatPrinter};
 use self::group::{GroupConsumer, GroupOptions};
-use self::output::Output;
+use self::output::{Delivered, Output};
 use self::poll::{NewPartitions, Poller};
 use self::share::ShareConsumer;
 use self::template::Template;
 use super::retry::RETRY_LIMIT;
-use super::{Server, count, find_topic, note_without_blocking, runtime, time};
+use super::{Server, count, find_topic, note_without_blocking, runtime, some_of, time};
 
 /// Options of `chronik consume`.
 #[derive(Debug, Args)]
@@ -70,7 +72,8 @@ pub struct ConsumeArgs {
     #[arg(long, value_name = "GROUP", conflicts_with_all = ["partition", "offset", "from_beginning", "from_time"])]
     #[arg(conflicts_with_all = ["group", "before_offset", "before_time"])]
     share_group: Option<String>,
-    /// Whether to print the records of open and aborted transactions [default: read_uncommitted]
+    /// Whether to print the records of open and aborted transactions [default: isolation.level of --command-config, or
+    /// read_committed]
     #[arg(long, value_name = "LEVEL", value_enum, conflicts_with = "share_group")]
     isolation_level: Option<Isolation>,
     /// Stop after this many records
@@ -110,6 +113,14 @@ impl ConsumeArgs {
         End { waits, before_offset: self.before_offset, before_time: self.before_time }
     }
 
+    fn isolation(&self) -> Result<Isolation> {
+        match (self.isolation_level, self.server.config().isolation_level) {
+            (None, Some(level)) => Isolation::from_str(level.trim(), true)
+                .map_err(|_| anyhow!("isolation.level must be read_committed or read_uncommitted")),
+            (level, _) => Ok(level.unwrap_or(Isolation::ReadCommitted)),
+        }
+    }
+
     fn printer(&self) -> FormatPrinter {
         if let Some(template) = &self.template {
             return FormatPrinter::Template(template.clone());
@@ -119,7 +130,7 @@ impl ConsumeArgs {
     }
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 #[value(rename_all = "snake_case")]
 enum Isolation {
     /// Print them
@@ -140,7 +151,8 @@ pub fn run(args: ConsumeArgs) -> Result<()> {
         "-f means --follow here; use --template for kcat's format"
     );
 
-    let output = Output::stdout()?;
+    let commits = args.group.is_some() || args.share_group.is_some();
+    let output = Output::stdout(if commits { Delivered::WhenRead } else { Delivered::WhenWritten })?;
     runtime()?.block_on(consume(&args, &topics, &output))?;
     if std::io::stderr().is_terminal() {
         note_without_blocking(format_args!(
@@ -169,17 +181,31 @@ async fn consume(args: &ConsumeArgs, names: &[String], output: &Output) -> Resul
     let poller = Poller {
         printer,
         output,
-        read_committed: args.isolation_level == Some(Isolation::ReadCommitted),
+        read_committed: args.isolation()? == Isolation::ReadCommitted,
         end: args.end(),
         reset: args.group.is_some().then_some(reset),
         max: args.max,
         timeout: args.timeout_ms.map(Duration::from_millis),
+        gaps: RefCell::default(),
     };
-    let Some(id) = args.group.clone() else {
-        return read_topics(&client, &topics, args.partition, args.start(), &poller).await;
-    };
-    let group = GroupConsumer::new(&client, GroupOptions { id, reset, commits: true }, &topics, RETRY_LIMIT);
-    group.run(&poller, &mut Signals::new()?).await
+    match args.group.clone() {
+        None => read_topics(&client, &topics, args.partition, args.start(), &poller).await?,
+        Some(id) => {
+            let options = GroupOptions { id, reset, commits: true };
+            GroupConsumer::new(&client, options, &topics, RETRY_LIMIT)
+                .run(&poller, &mut Signals::new()?)
+                .await?;
+        }
+    }
+
+    // A copy with missing records would otherwise look complete.
+    let gaps = poller.gaps.take();
+    ensure!(
+        gaps.is_empty(),
+        "some records could not be read: {}",
+        some_of(gaps.values().map(String::as_str))
+    );
+    Ok(())
 }
 
 /// Prints the records of one partition of each topic, or of all, without a group.

@@ -8,7 +8,7 @@ use clap::builder::UnknownArgumentValueParser;
 use clap::{Arg, ArgAction, Command};
 
 /// Flags that are accepted without an effect: the command, the flag, and the option that conflicts with it.
-const NO_OP_FLAGS: [(&str, &str, Option<&str>); 11] = [
+const NO_OP_FLAGS: [(&str, &str, Option<&str>); 10] = [
     ("consume", "-e", Some("follow")),
     ("consume", "-q", None),
     ("consume", "-u", None),
@@ -16,7 +16,6 @@ const NO_OP_FLAGS: [(&str, &str, Option<&str>); 11] = [
     ("groups describe", "--offsets", None),
     ("groups describe", "--state", None),
     ("groups reset-offsets", "--all-topics", Some("topic")),
-    ("groups reset-offsets", "--execute", Some("dry_run")),
     ("log-dirs", "--describe", None),
     ("produce", "--sync", None),
     ("topics list", "--exclude-internal", Some("internal")),

@@ -45,7 +45,7 @@ pub(super) struct ProduceOptions {
     /// Partition to produce to [default: that of a lossless line; else chosen by key, or in turn from a random one]
     #[arg(long, short)]
     pub partition: Option<i32>,
-    /// Input format [default: value]
+    /// Input format [default: value, unless the first line looks like something else]
     #[arg(long, value_enum)]
     pub format: Option<Format>,
     /// Text between key and value; \t is a tab, and \x1f the character with this hexadecimal code
@@ -140,11 +140,11 @@ fn unescape(text: &str) -> Result<String, !> {
 /// With a message for the user. Errors of the server have Kafka's names.
 pub fn run(mut args: ProduceArgs) -> Result<()> {
     if let Some(separator) = args.short_separator.take() {
-        if separator.contains(char::is_alphanumeric) {
-            note(format_args!(
-                "-k makes {separator:?} the key separator. For a fixed key, as in kcat, use --key."
-            ));
-        }
+        ensure!(
+            !separator.contains(char::is_alphanumeric),
+            "-k would cut each line at {separator:?}. For a fixed key, as in kcat, use --key; for this separator, use \
+             --key-separator"
+        );
         args.options.key_separator = Some(separator);
     }
 
@@ -224,21 +224,23 @@ async fn partitions(client: &mut Client, topic: &str) -> Result<Vec<i32>> {
     Ok(found.partitions.iter().map(|partition| partition.index).collect())
 }
 
-/// What to tell the user if the first line suggests that the input is not meant to be a value in each line.
+/// Why the input is refused, if its first line suggests that the input is not meant to be a value in each line.
 fn hint_for(line: &[u8]) -> Option<&'static str> {
     match line {
-        b"{" | b"[" => Some(
-            "Each line becomes a record. To send a document of several lines as one, use --whole with `chronik produce`.",
-        ),
-        [0x1f, 0x8b, 8, ..] => Some("The input looks compressed with gzip, and is sent as it is."),
+        b"{" | b"[" => {
+            Some("the input looks like one document of several lines. To send it as one record, use --whole")
+        }
+        [0x1f, 0x8b, 8, ..] => {
+            Some("the input looks compressed with gzip. Decompress it, or send it as one record with --whole")
+        }
         [b' '..=b'~', 0, b'\t'..=b'~', 0, ..] | [0, b' '..=b'~', 0, b'\t'..=b'~', ..] => {
-            Some("The input looks like UTF-16 without a byte-order mark, and is sent as it is.")
+            Some("the input looks like UTF-16 without a byte-order mark. Save it as UTF-8")
         }
         _ if line.iter().filter(|byte| **byte == b'\r').count() > 1 && str::from_utf8(line).is_ok() => {
-            Some("The first line has several CRs. They end no line, since the input also has line feeds.")
+            Some("the first line has several CRs, which end no line, since the input also has line feeds")
         }
         _ if lossless::is_printed_record(line) => Some(
-            "Each line becomes a value. To restore the records that `chronik consume` has printed, use --format lossless.",
+            "the input looks like records that `chronik consume` has printed. To restore them, use --format lossless",
         ),
         _ => None,
     }
@@ -349,8 +351,12 @@ impl Sender<'_> {
 
     /// `number` counts the lines from 1. A line without the key separator is reported as failed, unless it is empty.
     async fn take_value(&mut self, number: u64, line: Bytes) -> Result<()> {
-        if let Some(hint) = hint_for(&line).filter(|_| number == 1 && !self.args.whole) {
-            note(hint);
+        if number == 1
+            && self.args.format.is_none()
+            && !self.args.whole
+            && let Some(hint) = hint_for(&line)
+        {
+            bail!("{hint}. To send each line as it is, use --format value");
         }
 
         let separator = self.args.key_separator.as_deref().filter(|text| !text.is_empty());

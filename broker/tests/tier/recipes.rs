@@ -114,9 +114,10 @@ async fn a_mistake_is_undone() -> Result<()> {
     let mut copied = String::new();
     for (line, cluster) in pipe.zip([&new, &production]) {
         let command = line.split_once("chronik ").and_then(|(_, rest)| rest.split(" -b ").next());
-        copied = cluster
-            .shell
-            .output(&command.context(line.to_owned())?.replace("orders", "t"), copied.as_bytes())?;
+        copied = cluster.shell.output(
+            &command.context(line.to_owned())?.replace("orders", "t").replace("1000", "2"),
+            copied.as_bytes(),
+        )?;
     }
     let values = [&new, &production].map(|cluster| cluster.shell.output("consume t", b"").ok());
     ensure!(values[0].as_ref().is_some_and(|text| text.len() > 2) && values[0] == values[1], "{values:?}");

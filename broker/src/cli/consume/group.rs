@@ -1,4 +1,4 @@
-//! Prints records as a member of a consumer group. Offsets are committed only for records that have been written out.
+//! Prints records as a member of a consumer group. Offsets are committed only for records that have been delivered.
 //!
 //! Heartbeats and commits run beside the reading, with a client of their own.
 
@@ -71,7 +71,8 @@ impl GroupConsumer {
 
         // Each further signal cuts one of these waits short.
         let stopped = signals.run_until_signal(poller.output.close()).await;
-        let written = if poller.output.has_failed() { Positions::new() } else { poller.output.written() };
+        let written =
+            if poller.output.has_failed() { Positions::new() } else { poller.output.delivered().await };
         let closed = signals.run_until_signal(self.close(written)).await;
         read.and(stopped.map_err(Into::into)).and(closed)
     }
@@ -84,7 +85,7 @@ impl GroupConsumer {
 
             // The records that wait for the output may belong to another member next.
             poller.output.stop().await?;
-            self.commit(poller.output.written()).await?;
+            self.commit(poller.output.delivered().await).await?;
             poller.output.forget_positions();
             self.committed.clear();
         }
@@ -161,7 +162,7 @@ impl GroupConsumer {
 
     /// Commits, and sends a heartbeat. Returns false if the member has to join again.
     async fn renew(&mut self, output: &Output) -> Result<bool> {
-        if !self.commit(output.written()).await? {
+        if !self.commit(output.delivered().await).await? {
             return Ok(false);
         }
         self.member.heartbeat(&mut self.client).await

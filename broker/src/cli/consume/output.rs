@@ -1,6 +1,6 @@
 //! Writes formatted records on a thread of its own, so that a reader that is slow or blocked holds up nothing else.
 //!
-//! Records travel in *pieces*. A group commits the position of a piece only after all of the piece has been written.
+//! Records travel in *pieces*. A group commits the position of a piece only after all of the piece has been delivered.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
@@ -10,11 +10,13 @@ use std::os::fd::AsFd;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::event::{PollFd, PollFlags, poll};
 use tokio::sync::Notify;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::cursor::{Position, TopicPartition};
+use super::pipe::{Pipe, READER_CONFIRMS_AFTER, check_reader};
+use crate::cli::retry::explained;
 
 /// A pipe takes this much in one step or not at all, so an exit leaves no part of a short record in it.
 const PIECE_BYTES: usize = 4096;
@@ -25,6 +27,15 @@ const QUEUE_BYTES: usize = 512 << 10;
 const STOP_LIMIT: Duration = Duration::from_secs(1);
 /// How often an idle output checks that its reader still exists.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
+/// How often to check whether the reader has emptied the pipe, which no event reports.
+const DRAIN_CHECK_EVERY: Duration = Duration::from_millis(10);
+
+/// When a record in a pipe counts as delivered. In any other file, it does so when it is written.
+#[derive(Clone, Copy)]
+pub enum Delivered {
+    WhenWritten,
+    WhenRead,
+}
 
 pub type Positions = BTreeMap<TopicPartition, Position>;
 
@@ -46,7 +57,9 @@ struct State {
     partial_bytes: usize,
     /// Whether the position of the piece that is being written is to be forgotten. Another member may have its partition by now.
     is_outdated: bool,
-    written: Positions,
+    delivered: Positions,
+    /// Set if the pieces that are written have to wait for their reader.
+    pipe: Option<Pipe>,
     /// Those that are written or on their way.
     records: u64,
     error: Option<Arc<io::Error>>,
@@ -79,12 +92,16 @@ pub struct Output {
 }
 
 impl Output {
-    pub fn stdout() -> io::Result<Output> {
-        Output::new(io::stdout().as_fd().try_clone_to_owned()?.into())
+    pub fn stdout(delivered: Delivered) -> io::Result<Output> {
+        Output::new(io::stdout().as_fd().try_clone_to_owned()?.into(), delivered)
     }
 
-    fn new(file: File) -> io::Result<Output> {
+    fn new(file: File, delivered: Delivered) -> io::Result<Output> {
         let shared = Arc::new(Shared::default());
+        if let Delivered::WhenRead = delivered {
+            shared.lock().pipe = Pipe::of(&file)?;
+        }
+
         let of_thread = shared.clone();
         std::thread::Builder::new().name("output".to_owned()).spawn(move || {
             if let Err(error) = write_pieces(file, &of_thread) {
@@ -146,10 +163,19 @@ impl Output {
         self.wait_until(|state| state.queued_bytes < QUEUE_BYTES).await
     }
 
-    /// Waits until all records are written.
+    /// Waits until all records are written and, where that counts, have left the pipe.
     pub async fn drain(&self) -> io::Result<()> {
         self.flush().await?;
-        self.wait_until(|state| state.queue.is_empty() && !state.is_writing).await
+        self.wait_until(|state| state.queue.is_empty() && !state.is_writing).await?;
+        explained("the reader of the output has not taken the last records", self.until_read()).await
+    }
+
+    async fn until_read(&self) -> io::Result<()> {
+        let is_drained = || self.shared.lock().pipe.as_ref().map_or(Ok(true), Pipe::is_drained);
+        while !is_drained()? {
+            sleep(DRAIN_CHECK_EVERY).await;
+        }
+        Ok(())
     }
 
     /// Waits until the output is closed or full.
@@ -170,7 +196,11 @@ impl Output {
             state.queued_bytes = 0;
         }
 
-        timeout(STOP_LIMIT, self.wait_until(|state| !state.is_writing)).await.unwrap_or(Ok(()))
+        let finished = async {
+            self.wait_until(|state| !state.is_writing).await?;
+            self.until_read().await
+        };
+        timeout(STOP_LIMIT, finished).await.unwrap_or(Ok(()))
     }
 
     /// Stops at the end of a record. A long one is completed for as long as its reader continues to take it.
@@ -196,12 +226,30 @@ impl Output {
     pub fn forget_positions(&self) {
         let mut state = self.shared.lock();
         state.is_outdated = true;
-        state.written.clear();
+        state.delivered.clear();
+        if let Some(pipe) = &mut state.pipe {
+            pipe.forget_pieces();
+        }
     }
 
-    /// The positions after the records that are written.
-    pub fn written(&self) -> Positions {
-        self.shared.lock().written.clone()
+    /// The positions after the records that are delivered. They no longer move once the reader of a pipe is gone.
+    pub async fn delivered(&self) -> Positions {
+        let new_bytes = |pipe: &Pipe| pipe.taken_bytes().ok().filter(|bytes| pipe.has_piece_within(*bytes));
+        let taken = self.shared.lock().pipe.as_ref().and_then(new_bytes);
+        if let Some(bytes) = taken {
+            sleep(READER_CONFIRMS_AFTER).await;
+            let State { pipe, delivered, .. } = &mut *self.shared.lock();
+            delivered.extend(pipe.iter_mut().flat_map(|pipe| pipe.confirm(bytes)));
+        }
+        self.shared.lock().delivered.clone()
+    }
+
+    /// Waits until all records are delivered. Fails if the reader ends before that.
+    pub async fn deliver_all(&self) -> io::Result<()> {
+        self.drain().await?;
+        self.delivered().await;
+        // Only pieces that could not be confirmed are left.
+        self.until_read().await
     }
 
     /// The number of records that are written or on their way.
@@ -235,6 +283,7 @@ fn cost(piece: &Piece) -> usize {
 fn write_pieces(mut file: File, shared: &Shared) -> io::Result<()> {
     loop {
         let Some(piece) = next_piece(shared) else {
+            // A member would otherwise keep its partitions until their next record.
             check_reader(&file)?;
             continue;
         };
@@ -248,8 +297,10 @@ fn write_pieces(mut file: File, shared: &Shared) -> io::Result<()> {
         let mut state = shared.lock();
         state.partial_bytes = 0;
         state.is_writing = false;
-        if !state.is_outdated {
-            state.written.insert(piece.partition, piece.position);
+        match (state.is_outdated, &mut state.pipe) {
+            (true, _) => {}
+            (false, Some(pipe)) => pipe.add(piece.bytes.len(), piece.partition, piece.position),
+            (false, None) => _ = state.delivered.insert(piece.partition, piece.position),
         }
         if state.queue.is_empty() {
             shared.has_progressed.notify_waiters();
@@ -290,14 +341,6 @@ fn write_all(file: &mut File, mut bytes: &[u8]) -> io::Result<()> {
     Ok(())
 }
 
-/// Fails if the reader of a pipe is gone. A member would otherwise keep its partitions until their next record.
-fn check_reader(file: &File) -> io::Result<()> {
-    let mut polled = [PollFd::new(file, PollFlags::empty())];
-    let is_gone = poll(&mut polled, Some(&Timespec::default())).is_ok()
-        && polled[0].revents().intersects(PollFlags::ERR | PollFlags::HUP);
-    if is_gone { Err(io::ErrorKind::BrokenPipe.into()) } else { Ok(()) }
-}
-
 #[cfg(test)]
 mod tests {
     use std::io::{PipeReader, Read};
@@ -307,14 +350,14 @@ mod tests {
 
     const RECORD: [u8; 100] = [b'x'; 100];
 
-    fn into_pipe() -> (Output, PipeReader) {
+    fn into_pipe(delivered: Delivered) -> (Output, PipeReader) {
         let (reader, writer) = io::pipe().unwrap();
-        (Output::new(OwnedFd::from(writer).into()).unwrap(), reader)
+        (Output::new(OwnedFd::from(writer).into(), delivered).unwrap(), reader)
     }
 
     #[tokio::test]
     async fn only_records_in_the_pipe_count_as_written() {
-        let (output, mut reader) = into_pipe();
+        let (output, mut reader) = into_pipe(Delivered::WhenWritten);
         let partition = ("t".to_owned(), 0);
         for next in 1..=4000 {
             output.print(&RECORD, &partition, Position { next, leader_epoch: None }).await.unwrap();
@@ -323,7 +366,7 @@ mod tests {
         reader.read_exact(&mut [0; 50_000]).unwrap();
 
         output.stop().await.unwrap();
-        let written = output.written()[&partition].next;
+        let written = output.delivered().await[&partition].next;
         let in_pipe = rustix::io::ioctl_fionread(&reader).unwrap();
         assert_eq!(written as u64 * 100, 50_000 + in_pipe);
 
@@ -332,16 +375,37 @@ mod tests {
         let mut rest = vec![0; output.records() as usize * 100 - 50_000];
         reader.read_exact(&mut rest).unwrap();
         output.drain().await.unwrap();
-        assert!(output.records() < 4000 && output.written().is_empty());
+        assert!(output.records() < 4000 && output.delivered().await.is_empty());
+    }
+
+    #[tokio::test]
+    async fn a_record_is_delivered_when_a_reader_has_taken_it_and_stays() {
+        let (output, mut reader) = into_pipe(Delivered::WhenRead);
+        let partition = ("t".to_owned(), 0);
+        for next in 1..=100 {
+            output.print(&RECORD, &partition, Position { next, leader_epoch: None }).await.unwrap();
+        }
+        output.flush().await.unwrap();
+        output.wait_until(|state| state.queue.is_empty() && !state.is_writing).await.unwrap();
+        assert!(output.delivered().await.is_empty());
+
+        reader.read_exact(&mut [0; 5_000]).unwrap();
+        assert_eq!(output.delivered().await[&partition].next, 40, "a piece has 40 records");
+
+        // Like `head`, the reader takes everything, and ends a moment later.
+        reader.read_exact(&mut [0; 5_000]).unwrap();
+        let (delivered, ()) = tokio::join!(biased; output.delivered(), async { drop(reader) });
+        assert_eq!(delivered[&partition].next, 40);
+        assert_eq!(output.deliver_all().await.unwrap_err().kind(), io::ErrorKind::BrokenPipe);
     }
 
     #[tokio::test]
     async fn a_long_record_is_completed_or_reported_as_cut() {
-        let (output, mut reader) = into_pipe();
+        let (output, mut reader) = into_pipe(Delivered::WhenWritten);
         output.print(&[b'x'; 200_000], &("t".to_owned(), 0), Position::default()).await.unwrap();
         reader.read_exact(&mut [0; 50_000]).unwrap();
         assert!(output.close().await.unwrap_err().to_string().ends_with("its last record is incomplete"));
-        assert!(!output.has_failed() && output.written().is_empty());
+        assert!(!output.has_failed() && output.delivered().await.is_empty());
 
         reader.read_exact(&mut [0; 150_000]).unwrap();
         output.drain().await.unwrap();
@@ -350,7 +414,7 @@ mod tests {
 
     #[tokio::test]
     async fn an_idle_output_notices_that_its_reader_is_gone() {
-        let (output, reader) = into_pipe();
+        let (output, reader) = into_pipe(Delivered::WhenWritten);
         drop(reader);
         assert_eq!(output.failure().await.kind(), io::ErrorKind::BrokenPipe);
     }

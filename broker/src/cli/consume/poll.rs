@@ -3,6 +3,7 @@
 //! Each leader has at most one [round](super::round) at a time, in a task of its own. So a broker that hangs holds up only its
 //! own partitions.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::io;
 use std::time::{Duration, Instant};
@@ -19,7 +20,6 @@ use super::reader::{Page, Reader, WAIT};
 use super::round::{self, Fetch, Outcome, Outcomes, Wanted};
 use crate::cli::retry::{LONG_WAIT, RETRY_LIMIT, SHORT_RETRY_LIMIT, explained};
 use crate::cli::server::RESPONSE_TIMEOUT;
-use crate::cli::{note_without_blocking, some_of};
 
 /// How often to look up leaders and new partitions, while no partition fails.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -41,6 +41,8 @@ pub struct Poller<'a> {
     pub max: Option<u64>,
     /// Reading ends when no record has arrived for this long.
     pub timeout: Option<Duration>,
+    /// Collects the first range of each partition that was to be read, but is not in its log.
+    pub gaps: RefCell<BTreeMap<TopicPartition, String>>,
 }
 
 /// Whether the partitions that are added to a topic are read, too.
@@ -77,12 +79,10 @@ impl Poller<'_> {
             tasks: JoinSet::new(),
             last_progress: Instant::now(),
             turn: 0,
-            ends_too_early: Vec::new(),
         };
 
         async move {
             LocalSet::new().run_until(polling.run()).await?;
-            polling.note_early_ends();
             self.output.drain().await?;
             Ok(polling.partitions)
         }
@@ -117,8 +117,6 @@ struct Polling<'a> {
     tasks: JoinSet<Ended>,
     last_progress: Instant,
     turn: u64,
-    /// The partitions that end before the offset that was asked for, with their ends.
-    ends_too_early: Vec<String>,
 }
 
 type Lookup = (Client, Result<Vec<Topic>, ClientError>);
@@ -301,11 +299,15 @@ impl Polling<'_> {
                 if !self.poller.end.waits
                     && self.poller.end.before_offset.is_some_and(|end| cursor.end_offset < end)
                 {
-                    self.ends_too_early.push(format!("{} at {}", name(at), cursor.end_offset));
+                    self.poller.note_gap(at, format!("ends at offset {}", cursor.end_offset));
                 }
                 cursor
             }
             (Outcome::Moved(next), Progress::Located(cursor)) => {
+                if next > cursor.position.next {
+                    let skipped = format!("has skipped offsets {} to {}", cursor.position.next, next - 1);
+                    self.poller.note_gap(at, skipped);
+                }
                 Cursor { position: Position { next, leader_epoch: None }, ..*cursor }
             }
             (Outcome::Fetched(page), Progress::Located(cursor)) if page.next > cursor.position.next => {
@@ -326,19 +328,13 @@ impl Polling<'_> {
         }
         Ok(true)
     }
-
-    /// A copy of lost records from a backup that ends too early would otherwise look complete.
-    fn note_early_ends(&self) {
-        if let Some(end) = self.poller.end.before_offset.filter(|_| !self.ends_too_early.is_empty()) {
-            let ends = some_of(self.ends_too_early.iter().map(String::as_str));
-            note_without_blocking(format_args!(
-                "Not all offsets before {end} can be read. The records end in {ends}."
-            ));
-        }
-    }
 }
 
 impl Poller<'_> {
+    fn note_gap(&self, at: &TopicPartition, what: String) {
+        self.gaps.borrow_mut().entry(at.clone()).or_insert_with(|| format!("{} {what}", name(at)));
+    }
+
     /// Prints the records of a page that are before the end, and returns the cursor after them.
     async fn print(&self, at: &TopicPartition, mut cursor: Cursor, page: &Page) -> Result<Cursor> {
         let wanted = cursor.position.next..cursor.end_offset;

@@ -15,7 +15,9 @@ use super::partitions::ensure_none_failed;
 use crate::cli::retry::SHORT_RETRY_LIMIT;
 use crate::cli::{note_without_blocking, offsets_of};
 
-const RECORDS_PER_FETCH_MAX: u64 = 500;
+const RECORDS_PER_FETCH_MAX: u64 = 5_000;
+/// Even a reader that takes a second for each record finishes these before their locks expire.
+const RECORDS_OF_FIRST_FETCH: u64 = 20;
 /// A fetch takes as many records as the output takes in this time, which is far below the time of their locks.
 const PRINT_TIME: Duration = Duration::from_secs(2);
 const WAIT: Duration = Duration::from_millis(300);
@@ -56,7 +58,7 @@ impl ShareConsumer<'_> {
         let timeout = args.timeout_ms.map_or(Duration::MAX, Duration::from_millis);
         let mut last_record = Instant::now();
         let mut was_assigned = false;
-        let mut records_per_fetch = RECORDS_PER_FETCH_MAX;
+        let mut records_per_fetch = RECORDS_OF_FIRST_FETCH;
 
         while self.output.records() < max && !(was_assigned && last_record.elapsed() > timeout) {
             if !was_assigned {
@@ -69,14 +71,12 @@ impl ShareConsumer<'_> {
             let wanted = records_per_fetch.min(max - before) as i32;
             let fetched = self.member.fetch(&mut self.client, wanted, WAIT).await?;
             let began = Instant::now();
+            self.print(&fetched).await?;
             for acquired in &fetched {
-                self.print(acquired).await?;
                 self.accept(acquired).await?;
                 last_record = Instant::now();
             }
 
-            // It fails if the reader is gone.
-            self.output.flush().await?;
             if !fetched.is_empty() {
                 records_per_fetch =
                     next_size(records_per_fetch, self.output.records() - before, began.elapsed());
@@ -95,23 +95,24 @@ impl ShareConsumer<'_> {
         ensure_none_failed(&all)
     }
 
-    /// Waits until the records are written, and stays in the group meanwhile.
-    async fn print(&mut self, acquired: &Acquired) -> Result<()> {
-        let at = (self.topic.to_owned(), acquired.partition);
-        let records = acquired.records()?;
+    /// Waits until the records are delivered, and stays in the group meanwhile. Fails if the reader is gone.
+    async fn print(&mut self, fetched: &[Acquired]) -> Result<()> {
         let mut printing = std::pin::pin!(async {
             let mut formatted = Vec::new();
-            for record in &records {
-                formatted.clear();
-                self.printer.write(&mut formatted, (self.topic, acquired.partition), record)?;
-                self.output.print(&formatted, &at, Position::default()).await?;
+            for acquired in fetched {
+                let at = (self.topic.to_owned(), acquired.partition);
+                for record in &acquired.records()? {
+                    formatted.clear();
+                    self.printer.write(&mut formatted, (self.topic, acquired.partition), record)?;
+                    self.output.print(&formatted, &at, Position::default()).await?;
+                }
             }
-            self.output.drain().await
+            anyhow::Ok(self.output.deliver_all().await?)
         });
 
         loop {
             match timeout(CHECK_EVERY, &mut printing).await {
-                Ok(printed) => return Ok(printed?),
+                Ok(printed) => return printed,
                 Err(_) => self.member.keep_alive(&mut self.client).await?,
             }
         }
@@ -129,11 +130,11 @@ impl ShareConsumer<'_> {
     }
 }
 
-/// The size of the next fetch, after `printed` records have taken this long. It grows slowly, since a pipe takes its first
-/// records at once, however slow its reader is.
+/// The size of the next fetch, after `printed` records have taken this long. It at most doubles, since a reader with a
+/// buffer takes its first records at once, however slow it is.
 fn next_size(size: u64, printed: u64, took: Duration) -> u64 {
     let at_this_pace = printed as f64 * PRINT_TIME.as_secs_f64() / took.as_secs_f64().max(0.001);
-    (at_this_pace as u64).clamp(1, (size + size.div_ceil(4)).min(RECORDS_PER_FETCH_MAX))
+    (at_this_pace as u64).clamp(1, (2 * size).min(RECORDS_PER_FETCH_MAX))
 }
 
 #[cfg(test)]
@@ -143,9 +144,9 @@ mod tests {
     #[test]
     fn fetches_follow_the_pace_of_the_output() {
         let seconds = Duration::from_secs;
-        assert_eq!(next_size(500, 500, Duration::ZERO), 500);
+        assert_eq!(next_size(5_000, 5_000, Duration::ZERO), 5_000);
         assert_eq!(next_size(500, 500, seconds(50)), 20);
         assert_eq!(next_size(20, 1, seconds(50)), 1);
-        assert_eq!([1, 20].map(|size| next_size(size, size, Duration::ZERO)), [2, 25]);
+        assert_eq!([1, 20].map(|size| next_size(size, size, Duration::ZERO)), [2, 40]);
     }
 }

@@ -4,6 +4,7 @@ use std::io::Write;
 use std::path::PathBuf;
 
 use anyhow::{Context, Result, bail, ensure};
+use chronik_base_clock::now_ms;
 use chronik_client::{Client, CommittedOffset, Group, Position};
 use clap::Args;
 
@@ -26,6 +27,12 @@ pub struct ResetArgs {
     /// Show the new offsets without setting them
     #[arg(long)]
     dry_run: bool,
+    /// Kafka's tool only shows the offsets without this flag, so its command line needs either this one or --dry-run
+    #[arg(long, hide = true, conflicts_with = "dry_run")]
+    execute: bool,
+    /// If a partition does not have the new offset, use its first or its last one instead of failing
+    #[arg(long)]
+    nearest: bool,
     /// Print JSON
     #[arg(long)]
     json: bool,
@@ -142,10 +149,20 @@ fn only(mut offsets: Offsets, topics: &[String], owner: &str) -> Result<Offsets>
 }
 
 pub async fn reset(client: &mut Client, args: ResetArgs, out: &mut impl Write) -> Result<()> {
+    ensure!(
+        args.group.group_flag.is_none() || args.execute || args.dry_run,
+        "with --group, as in Kafka's tool, add --execute to set the offsets, or --dry-run to only show them"
+    );
+    if let Some(time) = args.to.to_time.filter(|time| *time > now_ms()) {
+        bail!("{} UTC is in the future. To skip all records, use --to-latest", time::show(time));
+    }
+
     let group = &String::from(args.group);
     let described = client.describe_group(group).await?;
+    let missing =
+        if args.nearest || args.to.to_current { MissingOffset::UseNearest } else { MissingOffset::Refuse };
     let (before, offsets): (Vec<Option<i64>>, Vec<CommittedOffset>) =
-        plan_reset(client, &described, &args.topic, &args.to).await?.into_iter().unzip();
+        plan_reset(client, &described, &args.topic, &args.to, missing).await?.into_iter().unzip();
     let rows = offsets
         .iter()
         .zip(before)
@@ -172,6 +189,13 @@ pub async fn reset(client: &mut Client, args: ResetArgs, out: &mut impl Write) -
     Ok(())
 }
 
+/// What happens if a partition does not have the offset that was asked for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum MissingOffset {
+    Refuse,
+    UseNearest,
+}
+
 /// The old and the new offset of each selected partition. Without `topics`, those are all for which the target or else the group
 /// has offsets.
 pub async fn plan_reset(
@@ -179,6 +203,7 @@ pub async fn plan_reset(
     group: &Group,
     topics: &[String],
     to: &ResetTarget,
+    missing: MissingOffset,
 ) -> Result<Vec<(Option<i64>, CommittedOffset)>> {
     let before = current(client, group).await?;
     let wanted: Vec<((String, i32), Option<i64>)> = match to.copied(client, &group.id).await? {
@@ -195,9 +220,11 @@ pub async fn plan_reset(
         let known = before.get(&at).copied();
         let failed =
             || format!("no offset was reset, since {}-{} cannot be (--topic selects others)", at.0, at.1);
-        let offset = target(client, &at, copied.or(known), to).await.with_context(failed)?;
-        if let Some(copied) = copied.filter(|copied| *copied != offset) {
-            note(format_args!("{}-{} has no offset {copied}; the nearest is {offset}.", at.0, at.1));
+        let (asked, offset) = target(client, &at, copied.or(known), to).await.with_context(failed)?;
+        if asked != offset {
+            let why = format!("{}-{} has no offset {asked}; the nearest is {offset}.", at.0, at.1);
+            ensure!(missing == MissingOffset::UseNearest, "{why} No offset was reset; --nearest accepts it");
+            note(why);
         }
         planned.push((known, CommittedOffset { topic: at.0, partition: at.1, offset }));
     }
@@ -237,13 +264,13 @@ fn selections(list: &str) -> Result<Vec<(&str, Option<i32>)>> {
     items.collect()
 }
 
-/// The new offset of a partition, limited to the range of its log. `known` is the copied offset, or else the committed one.
+/// The offset that is asked for in a partition, and the nearest one in its log. `known` is the copied offset, or else the committed one.
 async fn target(
     client: &mut Client,
     at: &(String, i32),
     known: Option<i64>,
     to: &ResetTarget,
-) -> Result<i64> {
+) -> Result<(i64, i64)> {
     let topic = at.0.as_str();
     let partition = at.1;
     let first = client.list_offset(topic, partition, Position::Earliest).await?;
@@ -265,7 +292,7 @@ async fn target(
     } else {
         known.unwrap_or(end)
     };
-    Ok(offset.clamp(first, end))
+    Ok((offset, offset.clamp(first, end)))
 }
 
 #[cfg(test)]

@@ -14,7 +14,7 @@ use super::connection::{ConnectionOptions, Connector, MissingTopic, await_topic}
 use super::properties::Properties;
 use crate::cli::consume::cursor::{End, OffsetReset, Start, start};
 use crate::cli::consume::group::{GroupConsumer, GroupOptions};
-use crate::cli::consume::output::Output;
+use crate::cli::consume::output::{Delivered, Output};
 use crate::cli::consume::poll::Poller;
 use crate::cli::consume::read_topics;
 use crate::cli::retry::{RETRY_LIMIT, SHORT_RETRY_LIMIT};
@@ -77,7 +77,7 @@ pub fn run(line: CommandLine) -> Result<()> {
     let consumer = Consumer::new(options, &mut connector.properties)?;
     connector.note_unused_properties();
 
-    let output = Output::stdout()?;
+    let output = Output::stdout(Delivered::WhenWritten)?;
     let poller = Poller {
         printer: &formatter,
         output: &output,
@@ -86,6 +86,7 @@ pub fn run(line: CommandLine) -> Result<()> {
         reset: Some(consumer.reset),
         max,
         timeout,
+        gaps: Default::default(),
     };
     runtime()?.block_on(consumer.run(&connector, &poller))?;
     note_without_blocking(format_args!("Processed a total of {} messages", output.records()));

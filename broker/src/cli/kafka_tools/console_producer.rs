@@ -10,7 +10,7 @@ use clap::Args;
 use super::CommandLine;
 use super::connection::{ConnectionOptions, DEFAULT_TIMEOUT, MissingTopic, await_topic};
 use super::properties::Properties;
-use crate::cli::produce::{ProduceOptions, codec, produce};
+use crate::cli::produce::{Format, ProduceOptions, codec, produce};
 use crate::cli::{key_value, runtime};
 
 /// Write the lines of standard input to a topic, with the usual options of Kafka's tool
@@ -52,7 +52,7 @@ pub fn run(line: CommandLine) -> Result<()> {
 
     let records = ProduceOptions {
         partition: None,
-        format: None,
+        format: Some(Format::Value),
         key_separator: has_keys.then_some(separator),
         key: None,
         null_marker,

@@ -8,7 +8,7 @@ use clap::{ArgGroup, Args};
 
 use super::CommandLine;
 use super::connection::ConnectionOptions;
-use crate::cli::groups::offsets::{self, ResetTarget, plan_reset};
+use crate::cli::groups::offsets::{self, MissingOffset, ResetTarget, plan_reset};
 use crate::cli::groups::{existing_group, lag, number, offsets_file, or_dash, progress};
 use crate::cli::{DeferredErrorWriter, escape, name_target, note, runtime};
 
@@ -248,7 +248,7 @@ async fn reset(client: &mut Client, group: &Group, options: &Options, out: &mut 
         "Assignments can only be reset if the group '{id}' is inactive, but the current state is {state}"
     );
 
-    let planned = plan_reset(client, group, &options.topic, &options.to).await?;
+    let planned = plan_reset(client, group, &options.topic, &options.to, MissingOffset::UseNearest).await?;
     let offsets: Vec<CommittedOffset> = planned.into_iter().map(|(_, new)| new).collect();
     if options.execute {
         client.commit(id, &offsets).await?;

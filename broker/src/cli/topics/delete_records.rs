@@ -33,7 +33,7 @@ struct Before {
     #[arg(long, value_name = "OFFSET", requires = "partition", value_parser = clap::value_parser!(i64).range(0..))]
     before_offset: Option<i64>,
     /// Delete up to the first record at or after this time: a date, such as 2026-11-23T15:04:05 (UTC), or '2h ago'
-    #[arg(long, value_name = "TIME", value_parser = time::parse)]
+    #[arg(long, value_name = "TIME", value_parser = time::parse_past)]
     before_time: Option<i64>,
     /// Delete all records, and keep the topic
     #[arg(long)]
