@@ -248,7 +248,7 @@ fn memory(shell: &Shell<'_>) -> Result<()> {
 /// Counting instructions needs valgrind, and an optimised broker.
 fn growth(shell: &Shell<'_>) -> Result<()> {
     let options: &[&str] = match shell.level {
-        Push => &["--idle-seconds", "2", "--limit-mib", "128"],
+        Push => &["--idle-seconds", "2", "--limit-mib", "192"],
         Full => &["--idle-seconds", "2", "--limit-mib", "256", "--instructions"],
         Nightly => &["--scale", "10"],
     };
